@@ -8,13 +8,18 @@
 
 #include <errno.h>
 
-static void copy_to_successor(struct xg_session_table *t, __u32 slot)
+static int copy_slot(const struct xg_session_table *t, __u32 slot, struct xg_session_table *to)
 {
 	const __u64 *key = entry_at(t, slot);
 	const __u64 hash = hash_of(t, key);
 
-	(void)xg_session_store(t->successor, xg_session_table_locate(t->successor, key, hash), key,
-			       hash, meta_at(t, slot) & ~PLACEMENT_BITS, &t->cold[slot]);
+	return xg_session_store(to, xg_session_table_locate(to, key, hash), key, hash,
+				meta_at(t, slot) & ~PLACEMENT_BITS, &t->cold[slot]);
+}
+
+static void copy_to_successor(struct xg_session_table *t, __u32 slot)
+{
+	(void)copy_slot(t, slot, t->successor);
 }
 
 static void remove_from_successor(struct xg_session_table *t, __u32 slot)
@@ -58,6 +63,17 @@ int xg_session_table_continue_growth(struct xg_session_table *t, __u32 slots)
 	return t->copy_cursor == slots_of(t);
 }
 
+void xg_session_table_replace(struct xg_session_table **table, struct xg_session_table *new)
+{
+	struct xg_session_table *old = *table;
+
+	new->predecessor = old;
+	/* With the release store, a reader that follows the pointer finds all entries. */
+	__atomic_store_n(&old->replaced_by, new, __ATOMIC_RELEASE);
+	xg_session_table_release_pages(old);
+	*table = new;
+}
+
 int xg_session_table_finish_growth(struct xg_session_table **table)
 {
 	struct xg_session_table *old = *table, *new = old->successor;
@@ -66,13 +82,22 @@ int xg_session_table_finish_growth(struct xg_session_table **table)
 		return -EINVAL;
 	new->refused += old->refused;
 	new->evicted += old->evicted;
-	new->predecessor = old;
 	old->successor = NULL;
-	/* With the release store, a reader that follows the pointer finds all entries. */
-	__atomic_store_n(&old->replaced_by, new, __ATOMIC_RELEASE);
-	xg_session_table_release_pages(old);
-	*table = new;
+	xg_session_table_replace(table, new);
 	return 0;
+}
+
+int xg_session_table_copy(const struct xg_session_table *t, __u32 buckets, void *memory, size_t len)
+{
+	struct xg_session_table *copy = NULL;
+	int rc = xg_session_table_create_like(&copy, t, buckets, memory, len);
+
+	/* The hash key is the same, so the first buckets are filled in ascending order. */
+	for (__u32 slot = 0; rc == 0 && slot < slots_of(t); slot++)
+		if (must_keep(t, meta_at(t, slot)))
+			rc = copy_slot(t, slot, copy);
+	xg_session_table_destroy(copy);
+	return rc;
 }
 
 const struct xg_session_table *xg_session_table_latest(const struct xg_session_table *t)

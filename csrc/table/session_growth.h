@@ -35,6 +35,17 @@ int xg_session_table_continue_growth(struct xg_session_table *table, __u32 slots
 /* Replaces *table with its successor. Returns 0, or -EINVAL if that is missing or incomplete. */
 int xg_session_table_finish_growth(struct xg_session_table **table);
 
+/* Replaces *table with `new`, which then owns it. Readers follow as they do after a growth. */
+void xg_session_table_replace(struct xg_session_table **table, struct xg_session_table *new);
+
+/* Writes a table with the same entries and hash key into `memory`, which must be filled with zeros.
+ * Returns 0, an error of xg_session_table_create(), or -ENOSPC if the entries do not fit. */
+int xg_session_table_copy(const struct xg_session_table *table, __u32 buckets, void *memory,
+			  size_t len);
+
+/* Frees the pages that the table has allocated. They read as zeros afterwards. */
+void xg_session_table_release_pages(struct xg_session_table *table);
+
 /* (reader) Returns the table that has replaced `table`, or else `table`, which may be NULL. A
  * reader that keeps a pointer to a table calls this function before each burst. */
 const struct xg_session_table *xg_session_table_latest(const struct xg_session_table *table);

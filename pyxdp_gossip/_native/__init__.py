@@ -10,7 +10,7 @@ three extension modules:
   * `constants.pxi`: the constants that Python shares with the headers.
   * `owners.pxi`: the owner states.
   * `table.pxi`: the session table. `table_file.py` keeps one in a file, and `table_rebuild.pxi`
-    moves one to a new BPF map.
+    moves one to a new BPF map or file.
   * `ownership_log.pxi`: the ownership record codec and the digests.
   * `fast_path.pxi`: the fast path for in-order gossip datagrams.
   * `session_keys.pxi`: the keys of sessions.

@@ -171,6 +171,8 @@ class CompletionRing(_Consumer):
 class FramePool:
     mtu: int
     oversized_len: int
+    @property
+    def is_unread(self) -> bool: ...
     def __init__(
         self,
         rings: tuple[int, int, int, int],

@@ -51,6 +51,7 @@ cdef extern from "xdp/xsk.h" nogil:
         u32 *producer
     struct xsk_ring_cons:
         u32 size
+        u32 *producer
     u32 xg_cons_fresh(xsk_ring_cons *ring) noexcept
     u32 xg_prod_waiting(const xsk_ring_prod *ring) noexcept
     u32 xsk_prod_nb_free(xsk_ring_prod *ring, u32 wanted) noexcept

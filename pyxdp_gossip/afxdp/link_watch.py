@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Warns when open sockets miss frames: on new RX queues, or because of a frame's length."""
+"""Warns when open sockets miss frames: on new or unread queues, or because of their length."""
 
 from __future__ import annotations
 
@@ -49,6 +49,7 @@ class LinkWatch:
         # This socket keeps the queries in the interface's namespace, whichever thread runs them.
         self._control: socket.socket | None = None
         self._reported: set[str] = set()
+        self._unread: set[int] = set()
         self._due_at = 0.0
 
     def add(self, queue: int, watched: Watched) -> None:
@@ -71,6 +72,7 @@ class LinkWatch:
             for watched in self._sockets.copy().values():  # Another thread may close a socket.
                 self.check_sent(watched.pool)
                 self._check_received(watched)
+            self._check_unread()
 
     def check_link(self) -> None:
         """Follows the MTU, and warns about each increase of the number of queues."""
@@ -110,6 +112,17 @@ class LinkWatch:
             remedy = f"run `{DISABLE_GRO.format(name='NIC')}` for each NIC that receives them"
         what = f"AF_XDP on {self._link.name} drops frames above {watched.capacity} bytes"
         self._warn_once("received", f"{what}: {remedy}")
+
+    def _check_unread(self) -> None:
+        """Warns of queues whose first packets have waited since the previous check."""
+        unread = {queue for queue, each in self._sockets.copy().items() if each.pool.is_unread}
+        neglected, self._unread = sorted(unread & self._unread), unread
+        if neglected and len(unread) < len(self._sockets):
+            self._warn_once(
+                "unread",
+                f"no thread receives the packets on the queues {neglected} of {self._link.name}: a "
+                f"thread pool needs one thread for each of the {len(self._sockets)} sockets",
+            )
 
     def _on_mtu_changed(self, mtu: int) -> None:
         self._link = link = replace(self._link, mtu=mtu)

@@ -6,7 +6,7 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from pyxdp_gossip._native.rings import BurstLoop, FramePool
@@ -26,9 +26,9 @@ class NativeLoop:
 
     def run(
         self, handler: int, places: int, capacity: int, timeout_s: float | None,
-        socket: WaitableSocket,
+        socket: WaitableSocket, check_tables: Callable[[], object],
     ) -> int:  # fmt: skip
-        """Works like `BurstLoop.run`, and periodically checks the interface through one socket."""
+        """Works like `BurstLoop.run`, and periodically checks the tables and the interface."""
         if not capacity:
             raise ValueError("places is empty, expected at least one (offset, length) pair")
         if math.isnan(deadline := deadline_of(timeout_s)):
@@ -36,6 +36,7 @@ class NativeLoop:
         is_main = threading.current_thread() is threading.main_thread()
         slice_s = SIGNAL_INTERVAL_S if is_main else CHECK_INTERVAL_S
         while True:
+            check_tables()
             if (now := time.monotonic()) >= self._check_at:
                 self._check_at = now + CHECK_INTERVAL_S
                 socket.check_bound()

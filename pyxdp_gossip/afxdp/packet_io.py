@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from pyxdp_gossip._native.rings import FramePool, PacketReader
@@ -176,11 +176,14 @@ class PacketIo(WaitableSocket):
             self._watch.check_sent(pool)
         return count
 
-    def _run_bursts(self, handler: int, places: int, capacity: int, timeout_s: float | None) -> int:
+    def _run_bursts(
+        self, handler: int, places: int, capacity: int, timeout_s: float | None,
+        check_tables: Callable[[], object],
+    ) -> int:  # fmt: skip
         """Implements `Forwarder.run`."""
         pool = self._rx_frame_pool()
         self._loop = self._loop or NativeLoop([pool], [0])
-        return self._loop.run(handler, places, capacity, timeout_s, self)
+        return self._loop.run(handler, places, capacity, timeout_s, self, check_tables)
 
     def _send_error(self, error: OSError) -> HostError:
         what = f"cannot send on {self.interface}, queue {self.queue}"

@@ -38,6 +38,7 @@ MODULES: Final = (
     "sch_netem", "geneve", "vxlan", "fou", "fou6", "ipip", "sit",
     "ip6_tunnel", "veth", "bridge", "8021q", "vrf", "bonding", "tun", "sch_ingress", "cls_bpf",
     "cls_matchall", "act_tunnel_key", "tcp_diag", "udp_diag", "xsk_diag", "ifb", "act_mirred",
+    "overlay",
 )  # fmt: skip
 TOOLS: Final = ("ip", "tc", "ethtool", "sysctl", "nsenter", "setpriv", "bpftool")
 DISTRIBUTIONS: Final = ("pyxdp-gossip", "pytest", "pytest-timeout", "aioquic", "covertable")

@@ -6,17 +6,19 @@ import signal
 import socket
 import sys
 import time
+import warnings
 from array import array
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from itertools import islice
+from pathlib import Path
 
 import pytest
 
 import pyxdp_gossip as xg
 from tests.kernel.xsk_link import FAR, NEAR, make_pair
 from tests.numbered import OWNER, SERVICES, ack, fill, forwarder_on, key, syn, template_to
-from tests.waiting import WAIT_TIMEOUT_S
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 QUEUES, SESSIONS = 4, 100
 SOL_XDP, XDP_MAX_TX_SKB_BUDGET = 283, 9
@@ -191,6 +193,40 @@ def test_run_outlasts_a_link_flap_but_not_the_interface(link):
     link.pair.far.ip(f"link del {FAR}")
     with pytest.raises(xg.HostError):
         link.forwarder.run(link.far, places_for())
+
+
+def test_close_does_not_wait_for_a_link_that_is_down(link):
+    """A pool that waited would end with ETIMEDOUT, after a second for each queue."""
+    for near, far in zip(link.near, link.far, strict=True):
+        near.send(KNOWN[0])
+        assert far.wait(WAIT_TIMEOUT_S)
+    link.pair.far.ip(f"link set {FAR} down")
+    link.forwarder.run(link.far, places_for(), 0)
+    assert link.forwarder.counters()["stray_forwarded"] == QUEUES
+    for far in link.far:
+        far._frames.drain()
+
+
+def test_queue_without_a_thread_causes_a_warning(link):
+    for near in link.near:
+        near.send(KNOWN[0])
+    with warnings.catch_warnings(record=True, action="always") as caught:
+        wait_for(lambda: link.forwarder.run(link.far[0], places_for(), 0.1) or caught, "a warning")
+    assert "no thread receives the packets on the queues [1, 2, 3]" in str(caught[0].message)
+
+
+def test_run_follows_an_enlarged_file_and_ends_when_the_table_closes(link, tmp_path):
+    path = tmp_path / "table"
+    fill(xg.SessionTable.open(path, sessions=SESSIONS), range(SESSIONS))
+    with ThreadPoolExecutor(1) as threads, xg.SessionTable.open(path, read_only=True) as reader:
+        call = threads.submit(forwarder_on(reader).run, link.far, places_for())
+        link.forwards_on_all_queues()
+        fill(xg.SessionTable.open(path, sessions=5000, grow=True), [1000])
+        wait_for(lambda: f"{path} (deleted)" not in Path("/proc/self/maps").read_text(), "the move")
+        link.near.send(ack(4, 1000))
+        link.expect([ack(4, 1000)])
+    with pytest.raises(ValueError, match="the table is closed"):
+        call.result()
 
 
 @pytest.mark.needs(linux="6.6")
