@@ -17,18 +17,18 @@ def key(family, number):
     return (CLIENTS[family] + number).packed + CLIENT_PORT.to_bytes(2) + ending
 
 
-def ack(family, number, flags=0x10, payload=b""):
+def ack(family, number, flags=0x10, payload=b"", sequence=1):
     if family == 4:
         header = f"0800 4500 {40 + len(payload):04x} 0000 4000 4006 0000"
     else:
         header = f"86dd 60000000 {20 + len(payload):04x} 0640"
     addresses = (CLIENTS[family] + number).packed + VIPS[family].packed
-    tcp = struct.pack("!HHIIBBHI", CLIENT_PORT, PORT, 1, 1, 0x50, flags, 1024, 0)
+    tcp = struct.pack("!HHIIBBHI", CLIENT_PORT, PORT, sequence, 1, 0x50, flags, 1024, 0)
     return bytes(12) + bytes.fromhex(header) + addresses + tcp + payload
 
 
-def syn(family, number):
-    return ack(family, number, flags=0x02)
+def syn(family, number, sequence=1):
+    return ack(family, number, flags=0x02, sequence=sequence)
 
 
 def template_to(host, mtu=1600):

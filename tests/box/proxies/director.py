@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs examples/director.py on host 1 of a box, in front of the other hosts' nginx."""
+"""Runs examples/director.py on hosts of a box, in front of the other hosts' nginx."""
 
 import re
 import signal
@@ -17,43 +17,60 @@ from tests.waiting import WAIT_TIMEOUT_S, wait_for
 from tools.paths import ROOT
 
 
-class Director(ExitStack):
-    """A running director, whose only backend is host 2 at first, and its clients."""
+def prepare_site(box, directors):
+    """Sets up the hosts as examples/README.md describes. All but the directors are backends."""
+    box.set_next_hops(directors)
+    for host in box.host_ids:
+        script = "ip address flush lo scope global"  # The box gives the VIP to all hosts.
+        if host not in directors:  # A box's MAC addresses are those that the tunnel expects.
+            script += f"""
+                ip link add vx0 up address {names.host_address(host).mac} type vxlan id 7 \\
+                    dstport 4789
+                ip address add {box.vip} dev vx0 {"nodad" if ":" in box.vip else ""}
+                sysctl net.ipv4.conf.vx0.rp_filter=2"""
+        box.run_in(box.host_namespace(host), ["sh", "-ec", script])
 
-    def __init__(self, box, *options, python=sys.executable):
+
+class Director(ExitStack):
+    """A running director and its clients. Without `host`, it is the only one, on host 1."""
+
+    def __init__(self, box, *options, python=sys.executable, host=None, backends=(2,)):
         super().__init__()
-        self.box, self._file = box, box.folder / "backends.txt"
-        box.set_next_hops([1])
-        for host in box.host_ids[1:]:  # A box's MAC addresses are those that the tunnel expects.
-            mac = names.host_address(host).mac
-            device = f"ip link add vx0 up address {mac} type vxlan id 7 dstport 4789"
-            box.run_in(box.host_namespace(host), device.split())
-        # As the manual says, the director's host lacks the VIP. The box gives it to all hosts.
-        box.run_in(box.host_namespace(1), ["ip", "address", "flush", "lo", "scope", "global"])
-        self._write([2])
+        if host is None:
+            prepare_site(box, [host := 1])
+        self.box, self.host, self._file = box, host, box.host_folder(host) / "backends.txt"
+        self._write(backends)
         service = str(Service.tcp(box.vip, box.port)).split()[1]
-        words = ["eth0", names.host_address(1).ipv4, service, str(self._file), *options]
+        words = ["eth0", names.host_address(host).ipv4, service, str(self._file), *options]
         # With -E, an installed wheel is used instead of the checkout.
         self._argv = [python, "-E", str(ROOT / "examples/director.py"), *words]
         self._start()
 
     def _start(self):
-        self._process = self.box.start_on_host(1, "director", self._argv)
+        self._process = self.box.start_on_host(self.host, "director", self._argv)
         self._process.wait_until(lambda: "ready" in self.lines(), "the director")
         maps = Path(f"/proc/{self._process.pid}/maps").read_text()
         for table in set(re.findall(r"/run/director-\w+\.table", maps)):
             self.callback(Path(table).unlink, missing_ok=True)
 
+    def kill(self):
+        assert self._process.stop(signal.SIGKILL) == -signal.SIGKILL, self.lines()
+
+    def start_another(self):
+        """Runs the same command again, and returns its exit status and its output."""
+        process = self.box.start_on_host(self.host, "second-director", self._argv)
+        return process.popen.wait(WAIT_TIMEOUT_S), process.log.read_text()
+
     def restart(self, *options):
         """Kills the director, and starts it again with further options."""
-        assert self._process.stop(signal.SIGKILL) == -signal.SIGKILL, self.lines()
+        self.kill()
         self._process.log.unlink()
         self._argv += options
         self._start()
 
     def flap(self, down_s):
         """Takes the link down while the director has a SYN to send."""
-        space = self.box.host_namespace(1)
+        space = self.box.host_namespace(self.host)
         self._process.send(signal.SIGSTOP)
         with call_inside(self.box.client_namespace(1), socket.socket) as client:
             client.setblocking(False)

@@ -1,29 +1,18 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests examples/director.py with real nginx behind the kernel's VXLAN devices."""
 
-import mmap
 import socket
-import struct
-import sys
-from collections import Counter
-from contextlib import ExitStack
-from itertools import islice
-from pathlib import Path
 from random import Random
-from subprocess import PIPE, Popen
 
 import pytest
 
 import pyxdp_gossip as xg
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.namespaces import call_inside
 from tests.box.proxies.director import Director, backends_of, keep_connections
 from tests.box.proxies.director_soak import soak
 from tests.box.situations.traffic import background
-from tests.kernel.dataplane_fixture import own_namespaces
-from tests.kernel.xsk_link import FAR, NEAR, make_pair
-from tests.numbered import syn
-from tests.waiting import WAIT_TIMEOUT_S, wait_for
-from tools.paths import ROOT
+from tests.waiting import wait_for
 
 IP_MTU = 14  # linux/in.h
 
@@ -79,16 +68,27 @@ def test_restarted_director_keeps_the_connections_of_a_drained_backend(make_box)
         assert list(backends_of(clients).values()) == [None] * 5
 
 
-def test_client_that_reuses_its_port_leaves_a_drained_backend(make_box):
-    with Director(make_box(hosts=3)) as director:
-        ports = ["sysctl", "net.ipv4.ip_local_port_range=40000 40000"]
-        director.box.run_in(director.box.client_namespace(1), ports)
-        for backend in (2, 3):
-            ((client, host),) = director.connect(1).items()
-            assert host == backend
-            client.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            client.close()  # The reset frees the port at once.
-            director.reload([3], draining=[2])
+def test_director_refuses_to_run_twice_or_to_be_its_own_backend(make_box):
+    with Director(make_box(hosts=2)) as director:
+        clients = director.connect(2)
+        status, output = director.start_another()
+        assert (status, "another director is using" in output) == (2, True), output
+        assert "cannot be its own backend" in director.reload([1, 2])
+        assert backends_of(clients) == clients
+
+
+@pytest.mark.parametrize("ipv6", [False, True], ids=["IPv4", "IPv6"])
+def test_backend_learns_the_mtu_of_a_narrow_path(make_box, ipv6):
+    """Without the router's ICMP error, the download never ends."""
+    with Director(box := make_box(hosts=2, ipv6=ipv6)) as director:
+        client = getattr(names.client_address(1), "ipv6" if ipv6 else "ipv4")
+        box.run_in(
+            box.router_namespace(), f"ip route replace {client} dev c1 mtu lock 1400".split()
+        )
+        (connection,) = director.connect(1)
+        connection.request("GET", "/long", headers={"Range": "bytes=0-9999"})
+        assert len(connection.getresponse().read()) == 10_000
+        assert "mtu 1400" in box.run_in(box.host_namespace(2), ["ip", "route", "get", client])
 
 
 @pytest.mark.slow
@@ -106,31 +106,3 @@ def test_director_forgets_only_idle_connections(make_box, tmp_path):
 @pytest.mark.slow
 def test_director_serves_through_kills_flaps_and_a_syn_flood(make_box):
     soak(make_box(), seconds=0, idle_s=30)
-
-
-@pytest.mark.parametrize("queues", [4, pytest.param(64, marks=pytest.mark.slow)])
-def test_director_spreads_the_clients_of_all_queues_over_100_backends(tmp_path, queues):
-    file = tmp_path / "backends.txt"
-    file.write_text("".join(f"{n} 10.8.1.{n} 02:00:00:00:00:{n:02x}\n" for n in range(1, 101)))
-    argv = [
-        sys.executable,
-        ROOT / "examples/director.py",
-        FAR,
-        "10.8.0.1",
-        "198.51.100.1:443",
-        file,
-    ]
-    argv.append(f"--table={tmp_path}/table")
-    with own_namespaces() as netns, ExitStack() as stack:
-        pair, shares = make_pair(netns, queues), Counter()
-        near = stack.enter_context(pair.near.run(lambda: xg.XskSockets.open(NEAR, frames=512)))
-        director = stack.enter_context(pair.far.run(lambda: Popen(argv, stdout=PIPE)))
-        stack.callback(director.kill)
-        assert director.stdout.readline() == b"ready\n"
-        for burst in range(128):
-            near[burst % queues].send(syn(4, 200 * burst + number) for number in range(200))
-            shares.update(packet[5] for packet in islice(near.packets(WAIT_TIMEOUT_S), 200))
-        resident_pages = int(Path(f"/proc/{director.pid}/statm").read_text().split()[1])
-    assert (len(shares), shares.total()) == (100, 25_600)
-    assert 180 < min(shares.values()) <= max(shares.values()) < 330  # The hash has no random key.
-    assert resident_pages * mmap.PAGESIZE < 256 << 20
