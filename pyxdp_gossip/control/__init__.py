@@ -9,6 +9,7 @@ Each request and each reply is one line of JSON on a Unix stream socket. In the 
     readers.py     serves `[control] readers`, on a second socket
     turns.py       queues the requests of workers
     handlers.py    executes the requests
+    stats_reply.py writes the reply to "stats", and reads it in the client
 
 In other processes:
 

@@ -27,7 +27,7 @@ from pyxdp_gossip._native import (
 )
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, BpfObject
 from pyxdp_gossip.dataplane.live_explain import explain_live, receiver_of
-from pyxdp_gossip.dataplane.maps.counters import read_counters, read_service_counts
+from pyxdp_gossip.dataplane.maps.counters import ServiceCountsReader, read_counters
 from pyxdp_gossip.dataplane.maps.outcomes import Outcomes, read_outcomes
 from pyxdp_gossip.dataplane.maps.pins import (
     CACHES,
@@ -136,7 +136,7 @@ def read_statistics(pins: Path) -> Statistics:
     with _opened(pins) as (_, maps):
         counted = read_counters(maps["counters"], _queues(maps))
         services = unpack_services(read_services(maps["services"].contents()))
-        by_service = read_service_counts(maps["service_counts"], services)
+        by_service = ServiceCountsReader(services).read(maps["service_counts"])
         return Statistics.from_per_cpu([(count,) for count in counted], by_service)
 
 

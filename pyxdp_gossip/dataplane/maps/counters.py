@@ -4,13 +4,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from functools import cache
 from itertools import groupby
 
 from pyxdp_gossip._native import SERVICE_ROW_BYTES, SERVICES_PER_ROW, sum_counters, sum_service_row
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap
-from pyxdp_gossip.forward.stats import ServiceCounts
+from pyxdp_gossip.forward.stats import ServiceCounts, ServiceCountsCache
 from pyxdp_gossip.session import Service
 
 
@@ -25,26 +24,23 @@ def read_counters(counters: BpfMap, queues: bytearray | memoryview) -> tuple[int
     return sum_counters(per_cpu, queues)
 
 
-def read_service_counts(
-    counts: BpfMap, services: Mapping[int, Service]
-) -> dict[Service, ServiceCounts]:
-    """Reads each service's counters.
-
-    One system call reads 512 slots, and all slots up to the highest one in use are read.
+class ServiceCountsReader:
+    """Reads the counters of some services.
 
     Args:
-        counts: The map `service_counts`.
         services: Maps each slot to its service.
     """
-    rows = {
-        row: sum_service_row(_read_row(counts, row))
-        for row in {slot // SERVICES_PER_ROW for slot in services}
-    }
-    counts_of = cache(ServiceCounts)  # Most services of a prefix have the same counts: none.
-    return {
-        service: counts_of(*rows[slot // SERVICES_PER_ROW][slot % SERVICES_PER_ROW])
-        for slot, service in services.items()
-    }
+
+    def __init__(self, services: Mapping[int, Service]) -> None:
+        self._slots, self._cache = list(services), ServiceCountsCache(services.values())
+        self._rows = range(max(services, default=-1) // SERVICES_PER_ROW + 1)
+
+    def read(self, counts: BpfMap) -> dict[Service, ServiceCounts]:
+        """Reads the map `service_counts` up to the highest slot, 512 slots in each system call."""
+        by_slot: list[tuple[int, int]] = []
+        for row in self._rows:
+            by_slot += sum_service_row(_read_row(counts, row))
+        return self._cache.mapping([by_slot[slot] for slot in self._slots])
 
 
 def clear_service_counts(counts: BpfMap, slots: Collection[int]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
-from pyxdp_gossip.dataplane.maps.counters import read_counters, read_service_counts
+from pyxdp_gossip.dataplane.maps.counters import ServiceCountsReader, read_counters
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.outcomes import Outcomes, read_outcomes
 from pyxdp_gossip.dataplane.programs.socket_reader import read_sockets
@@ -23,6 +23,7 @@ class ProgramReports:
 
     def __init__(self, settings: Callable[[], DataplaneSettings], maps: HostMaps) -> None:
         self._settings, self._maps = settings, maps
+        self._service_reader: tuple[object, ServiceCountsReader] = None, ServiceCountsReader({})
 
     @property
     def socket_events_fd(self) -> int:
@@ -58,9 +59,11 @@ class ProgramReports:
 
     def statistics(self) -> Statistics:
         """Returns a snapshot of the counters of the XDP program and of all loops."""
-        services = read_service_counts(
-            self._maps.by_name["service_counts"], self._settings().by_slot
-        )
+        settings, (followed, reader) = self._settings(), self._service_reader
+        if settings.services is not followed:  # Each change replaces the mapping.
+            reader = ServiceCountsReader(settings.by_slot)
+            self._service_reader = settings.services, reader
+        services = reader.read(self._maps.by_name["service_counts"])
         return Statistics.from_per_cpu([(value,) for value in self._counters()], services)
 
     def outcomes(self) -> dict[Service, Outcomes]:
