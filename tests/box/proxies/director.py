@@ -24,8 +24,8 @@ def prepare_site(box, directors):
         script = "ip address flush lo scope global"  # The box gives the VIP to all hosts.
         if host not in directors:  # A box's MAC addresses are those that the tunnel expects.
             script += f"""
-                ip link add vx0 up address {names.host_address(host).mac} type vxlan id 7 \\
-                    dstport 4789
+                ip link add vx0 up mtu 1550 address {names.host_address(host).mac} \\
+                    type vxlan id 7 dstport 4789
                 ip address add {box.vip} dev vx0 {"nodad" if ":" in box.vip else ""}
                 sysctl net.ipv4.conf.vx0.rp_filter=2"""
         box.run_in(box.host_namespace(host), ["sh", "-ec", script])

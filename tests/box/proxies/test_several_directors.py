@@ -8,6 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
+import pyxdp_gossip as xg
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.distance import Distance
@@ -70,4 +71,9 @@ def test_connections_survive_changes_of_directors_and_backends(make_box, has_age
         first.kill()
         box.set_next_hops([2])  # Backends were drained, and now a director has died.
         broken.append(count_broken())
-    assert broken == [0, 0] if has_agents else sum(broken) > 0
+    if has_agents:
+        assert broken == [0, 0]
+        status = xg.RemoteNode(box.agent(3).config).status()
+        assert status["problems"] == status["warnings"] == []
+    else:
+        assert sum(broken) > 0
