@@ -31,6 +31,15 @@ cdef extern from "xdp/xsk.h" nogil:
         return ring->cached_prod - ring->cached_cons;
     }
 
+    /* Works like xg_cons_fresh(), unless `wanted` entries are known to wait. The kernel writes
+     * the producer index for each packet, so reading it is a cache miss. */
+    static inline __u32 xg_cons_enough(struct xsk_ring_cons *ring, __u32 wanted)
+    {
+        const __u32 known = ring->cached_prod - ring->cached_cons;
+
+        return known >= wanted ? known : xg_cons_fresh(ring);
+    }
+
     /* Returns the number of entries that the kernel has not consumed yet. */
     static inline __u32 xg_prod_waiting(const struct xsk_ring_prod *ring)
     {
@@ -53,6 +62,7 @@ cdef extern from "xdp/xsk.h" nogil:
         u32 size
         u32 *producer
     u32 xg_cons_fresh(xsk_ring_cons *ring) noexcept
+    u32 xg_cons_enough(xsk_ring_cons *ring, u32 wanted) noexcept
     u32 xg_prod_waiting(const xsk_ring_prod *ring) noexcept
     u32 xsk_prod_nb_free(xsk_ring_prod *ring, u32 wanted) noexcept
     u32 xsk_ring_prod__reserve(xsk_ring_prod *ring, u32 count, u32 *index) noexcept

@@ -109,7 +109,9 @@ class PacketIo(WaitableSocket):
             ValueError: `places` is not such a buffer, or the socket does not receive.
             HostError: the interface was removed.
         """
-        frames = self._rx_frame_pool()
+        frames = self._frames
+        if frames is None or self._path is None or self.fd < 0:  # This saves a call per burst.
+            frames = self._rx_frame_pool()
         count = frames.receive_into(places)
         while count == 0 and wait_for_any([self], timeout_s):
             count = frames.receive_into(places)
