@@ -179,7 +179,9 @@ RINGS = Extension(
             f"pyxdp_gossip/_native/udp_{name}.pxi"
             for name in ("queues", "leases", "port", "endpoint")
         ),
-        *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("csrc/io/*.h")),
+        *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("csrc/udp/*.h")),
+        "csrc/io/tx_relay.h",
+        "csrc/raw/raw_send.h",
         *(f"csrc/packet/{name}.h" for name in ("packet_parse", "udp_flows")),
     ],
     include_dirs=["csrc"],

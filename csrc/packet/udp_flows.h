@@ -4,7 +4,7 @@
  *
  * The kernel decides, and AF_XDP repeats, as in netfilter's flowtable. Every flow begins on an
  * ordinary socket, and so passes the firewall, the routes and the socket's options. It then gets a
- * lease (io/flow_leases.h), after which the stack sees one of its datagrams again.
+ * lease (udp/flow_leases.h), after which the stack sees one of its datagrams again.
  *
  *   - During a receive lease, bpf/xsk_udp.bpf.c redirects the flow to AF_XDP.
  *   - During a send lease, replies repeat a header that bpf/udp_header.bpf.c has copied.

@@ -2,7 +2,7 @@
 # Holds the flow table (csrc/packet/udp_flows.h), and ends the leases whose basis the kernel reports
 # as changed. rings.pyx includes this file. The rule at the top of frame_pool.pxi applies here too.
 
-cdef extern from "io/flow_leases.h" nogil:
+cdef extern from "udp/flow_leases.h" nogil:
     enum: XG_FLOW_QUEUES
     struct xg_lease:
         u64 until_ns
@@ -29,7 +29,7 @@ cdef extern from "io/flow_leases.h" nogil:
     u32 xg_post_request(xg_flows *table, xg_copier *copier, u32 slot)
     void xg_collect_request(xg_flows *table, xg_copier *copier, u32 slot, u32 cpu)
 
-cdef extern from "io/route_changes.h" nogil:
+cdef extern from "udp/route_changes.h" nogil:
     enum:
         NLMSG_MIN_TYPE, NDA_DST, NDA_LLADDR
         RTM_NEWROUTE, RTM_DELROUTE, RTM_NEWRULE, RTM_DELRULE, RTM_NEWNEIGH, RTM_DELNEIGH
@@ -50,11 +50,11 @@ cdef extern from "io/route_changes.h" nogil:
     xg_flow *xg_revalidate(xg_changes *log, xg_flows *table, xg_flow *flow, const xg_udp_ends *ends)
     void xg_request_neighbours(int fd, u32 ifindex)
 
-cdef extern from "io/deleted_flows.h" nogil:
+cdef extern from "udp/deleted_flows.h" nogil:
     void xg_revoke(xg_flows *table, void *message, int size)
     void xg_revoke_all(xg_flows *table)
 
-cdef extern from "io/specific_routes.h" nogil:
+cdef extern from "udp/specific_routes.h" nogil:
     struct xg_specific_routes:
         bint is_complete, is_current, is_wanted
     void xg_add_specific(xg_specific_routes *routes, nlmsghdr *message)

@@ -8,7 +8,7 @@
 from cpython.buffer cimport PyBUF_SIMPLE
 from cpython.bytes cimport PyBytes_FromStringAndSize
 
-cdef extern from "io/udp_frame.h" nogil:
+cdef extern from "udp/udp_frame.h" nogil:
     struct xg_udp_ends:
         u8 local[16]
         u8 remote[16]

@@ -89,7 +89,7 @@ class ClientPackets(Closing):
             share, shares: the clients are split by key into `shares` parts, and only the part
                 with the index `share` is tickled.
             with_syn: sends SYN-ACKs, as sessions with a DNAT entry on this host require
-                (csrc/io/tickle.h).
+                (csrc/raw/tickle.h).
 
         Returns:
             The number of clients to which a segment was sent.
@@ -115,7 +115,7 @@ class ClientPackets(Closing):
             tickle_known_clients(sender.fileno(), family, services, records, True)
 
     def revert_backoff(self, record: bytes, services: Mapping[int, Service]) -> None:
-        """Makes one backed-off client retransmit now (RFC 6069; see csrc/io/rto_revert.h).
+        """Makes one backed-off client retransmit now (RFC 6069; see csrc/raw/rto_revert.h).
 
         The client is also tickled. A client that only receives data has nothing to retransmit, but
         the tickle makes that client repeat an acknowledgement that may have been lost.

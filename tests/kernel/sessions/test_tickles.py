@@ -188,7 +188,7 @@ def test_tickle_with_syn_passes_the_hosts_own_nat_and_breaks_nothing(spaces, lis
 def test_firewall_drops_a_single_tickle_only_within_a_window_of_the_boundary(
     spaces: tuple[Namespace, Namespace, Namespace], tmp_path: Path, number: int, is_dropped: bool
 ) -> None:
-    """Shows the limit that csrc/io/tickle.h describes, and that four segments do not have it."""
+    """Shows the limit that csrc/raw/tickle.h describes, and that four segments do not have it."""
     clients, router, server = spaces
     (tmp_path / "rules").write_text(DROP_INVALID_BOTH_WAYS)
     router.exec(f"nft -f {tmp_path / 'rules'}")

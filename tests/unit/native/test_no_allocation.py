@@ -33,7 +33,7 @@ HARMLESS = {
 }  # fmt: skip
 SOURCES = sorted(
     source
-    for part in ("forward", "io", "loop", "records", "table")
+    for part in ("forward", "io", "loop", "raw", "records", "table")
     for source in (c_programs.CSRC / part).glob("*.c")
 )
 

@@ -3,7 +3,7 @@
  * Builds and sends the ICMP errors that revert a TCP client's RTO backoff (RFC 6069).
  */
 #define _GNU_SOURCE
-#include "io/rto_revert.h"
+#include "raw/rto_revert.h"
 
 #include <string.h>
 

@@ -8,14 +8,14 @@
  *
  * Source: rtnetlink(7); inet_rtm_getroute(), inet6_rtm_getroute() and neigh_get() in Linux 6.1.
  */
-#ifndef XG_IO_NEXT_HOP_H
-#define XG_IO_NEXT_HOP_H
+#ifndef XG_UDP_NEXT_HOP_H
+#define XG_UDP_NEXT_HOP_H
 
 #include <net/if.h>
 #include <sys/ioctl.h>
 
-#include "io/flow_leases.h"
-#include "io/netlink_message.h"
+#include "udp/flow_leases.h"
+#include "udp/netlink_message.h"
 
 #define XG_NETLINK_BODY_MAX 1024	/* A reply about one route or neighbour is far shorter. */
 #define XG_REPLY_TTL 64

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: BSD-2-Clause */
 /* Reads the attributes of netlink messages (netlink(7), rtnetlink(7)). */
-#ifndef XG_IO_NETLINK_MESSAGE_H
-#define XG_IO_NETLINK_MESSAGE_H
+#ifndef XG_UDP_NETLINK_MESSAGE_H
+#define XG_UDP_NETLINK_MESSAGE_H
 
 #include <linux/neighbour.h>
 #include <linux/rtnetlink.h>

@@ -10,7 +10,7 @@
 #ifndef XG_RTO_REVERT_H
 #define XG_RTO_REVERT_H
 
-#include "io/raw_send.h"
+#include "raw/raw_send.h"
 
 /* Sends the ICMP errors. Each event identifies a client and the segment that it should retransmit.
  * `doublings` is the number of RTO backoff steps to revert. Packets that the kernel rejects are

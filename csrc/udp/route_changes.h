@@ -7,13 +7,13 @@
  * it is compared with the changes since its last use. The ring's entries are chained by a hash of
  * their network or MAC address, so that a flow skips nearly all. The caller holds the GIL.
  */
-#ifndef XG_IO_ROUTE_CHANGES_H
-#define XG_IO_ROUTE_CHANGES_H
+#ifndef XG_UDP_ROUTE_CHANGES_H
+#define XG_UDP_ROUTE_CHANGES_H
 
 #include <endian.h>
 
-#include "io/flow_leases.h"
-#include "io/netlink_message.h"
+#include "udp/flow_leases.h"
+#include "udp/netlink_message.h"
 
 #define XG_CHANGES 2048		/* A flow that has missed more gets a new header from the stack. */
 #define XG_CHAIN_BITS 10

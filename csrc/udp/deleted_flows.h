@@ -6,13 +6,13 @@
  * which the firewall takes the client's datagrams for established. The send lease stays, so that
  * the replies to earlier requests create no entry either.
  */
-#ifndef XG_IO_DELETED_FLOWS_H
-#define XG_IO_DELETED_FLOWS_H
+#ifndef XG_UDP_DELETED_FLOWS_H
+#define XG_UDP_DELETED_FLOWS_H
 
 #include <linux/netfilter/nfnetlink_conntrack.h>
 
-#include "io/flow_leases.h"
-#include "io/netlink_message.h"
+#include "udp/flow_leases.h"
+#include "udp/netlink_message.h"
 
 static inline void xg_revoke_tuple(struct xg_flows *table, struct rtattr *tuple, __u32 len)
 {

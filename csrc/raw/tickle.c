@@ -3,7 +3,7 @@
  * Builds and sends tickle ACKs and resets to TCP clients.
  */
 #define _GNU_SOURCE
-#include "io/tickle.h"
+#include "raw/tickle.h"
 
 #include <string.h>
 

@@ -3,7 +3,7 @@
  * Builds raw IP packets to clients and sends them with sendmmsg().
  */
 #define _GNU_SOURCE
-#include "io/raw_send.h"
+#include "raw/raw_send.h"
 
 #include <netinet/ip.h>
 #include <string.h>

@@ -4,12 +4,12 @@
  *
  * Source: IP_PKTINFO in ip(7); RFC 3542 section 6.
  */
-#ifndef XG_IO_UDP_STACK_H
-#define XG_IO_UDP_STACK_H
+#ifndef XG_UDP_STACK_H
+#define XG_UDP_STACK_H
 
 #include <errno.h>
 
-#include "io/udp_frame.h"
+#include "udp/udp_frame.h"
 
 #define XG_BATCH 32
 

@@ -7,10 +7,10 @@
  * looks like a load balancer. Then only the clients of the default route share a header. They are
  * recognized by a list of all other destinations, which is short on a host behind such a router.
  */
-#ifndef XG_IO_SPECIFIC_ROUTES_H
-#define XG_IO_SPECIFIC_ROUTES_H
+#ifndef XG_UDP_SPECIFIC_ROUTES_H
+#define XG_UDP_SPECIFIC_ROUTES_H
 
-#include "io/route_changes.h"
+#include "udp/route_changes.h"
 
 #define XG_SPECIFIC_MAX 512	/* A search of this many takes a fraction of the stack's time. */
 

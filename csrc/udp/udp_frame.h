@@ -4,12 +4,12 @@
  *
  * An AF_XDP socket bypasses the stack, so the checks of the stack are made here.
  */
-#ifndef XG_IO_UDP_FRAME_H
-#define XG_IO_UDP_FRAME_H
+#ifndef XG_UDP_FRAME_H
+#define XG_UDP_FRAME_H
 
 #include <string.h>
 
-#include "io/raw_send.h"
+#include "raw/raw_send.h"
 #include "packet/packet_parse.h"
 
 /* Where a datagram is sent. An IPv4 address is followed by zeros. If `local` is all zeros, the

@@ -13,7 +13,7 @@
 #ifndef XG_TICKLE_H
 #define XG_TICKLE_H
 
-#include "io/raw_send.h"
+#include "raw/raw_send.h"
 
 /* The number of segments that each client gets: one for every combination of 0 and 2^31 as the
  * sequence and acknowledgement number. Connection tracking on the path passes a segment only if its

@@ -6,13 +6,13 @@
  * They show the session to an agent, whose tc program sees no frame of an AF_XDP socket
  * (__dev_direct_xmit() in net/core/dev.c).
  */
-#ifndef XG_IO_FLOW_LEASES_H
-#define XG_IO_FLOW_LEASES_H
+#ifndef XG_UDP_FLOW_LEASES_H
+#define XG_UDP_FLOW_LEASES_H
 
 #include <sched.h>
 #include <time.h>
 
-#include "io/udp_frame.h"
+#include "udp/udp_frame.h"
 #include "packet/quic_session.h"
 #include "packet/udp_flows.h"
 
