@@ -8,6 +8,7 @@
 #include "bpf/lib/foreign_mac.h"
 #include "bpf/lib/lost_clients.h"
 #include "bpf/lib/notify.h"
+#include "bpf/lib/rate_limits.h"
 #include "bpf/lib/retransmits.h"
 #include "bpf/lib/tunnel.h"
 #include "bpf/lib/xsk_redirect.h"

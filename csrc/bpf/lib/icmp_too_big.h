@@ -5,6 +5,7 @@
 #ifndef XG_BPF_ICMP_TOO_BIG_H
 #define XG_BPF_ICMP_TOO_BIG_H
 
+#include "bpf/lib/rate_limits.h"
 #include "bpf/lib/session_maps.h"
 #include "packet/too_big.h"
 

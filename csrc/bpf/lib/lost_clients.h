@@ -38,6 +38,7 @@
 #ifndef XG_BPF_LOST_CLIENTS_H
 #define XG_BPF_LOST_CLIENTS_H
 
+#include "bpf/lib/rate_limits.h"
 #include "bpf/lib/stray_tracking.h"
 #include "bpf/lib/retransmits.h"
 

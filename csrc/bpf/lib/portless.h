@@ -16,6 +16,7 @@
 #include "bpf/lib/fragments.h"
 #include "packet/portless.h"
 #include "bpf/lib/accepted_syns.h"
+#include "bpf/lib/rate_limits.h"
 #include "bpf/lib/tunnel.h"
 
 /* Sends a later fragment from the router wherever its first fragment went. */

@@ -11,6 +11,7 @@
 #ifndef XG_BPF_UDP_SESSIONS_H
 #define XG_BPF_UDP_SESSIONS_H
 
+#include "bpf/lib/rate_limits.h"
 #include "bpf/lib/session_maps.h"
 #include "packet/udp_client.h"
 #include "packet/decide.h"

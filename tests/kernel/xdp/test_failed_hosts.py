@@ -31,7 +31,7 @@ CLAIM_DELAY_NS = 400_000_000  # From csrc/packet/reset_rules.h
 GRACE_PERIOD_S = 1
 # Linux's clock of initial sequence numbers advances by this much in a second.
 LATER_SEQ = 16_000_000
-EVENT_INTERVAL_S = 0.11  # RECENT_HOT_MS of csrc/bpf/lib/session_maps.h
+EVENT_INTERVAL_S = 0.11  # RECENT_HOT_MS of csrc/bpf/lib/rate_limits.h
 
 _ports = itertools.count(51_000)
 Send = Callable[..., str]
