@@ -10,7 +10,7 @@ from typing import Final
 from pyxdp_gossip import netlink
 from pyxdp_gossip.drivers.native_xdp import reveal_headers
 from pyxdp_gossip.drivers.quirks import LOSES_PROGRAM_ON_RESET, sockets_get_native_frames
-from pyxdp_gossip.netlink.interfaces import has_gro
+from pyxdp_gossip.netlink.ethtool import has_gro
 
 DISABLE_GRO: Final = "ethtool -K {name} gro off rx-gro-hw off"
 

@@ -5,7 +5,7 @@ Every function operates on the calling thread's network namespace. The commonly 
 such as `link()` and `resolve()`, are exported here.
 
 * `socket.py` sends a request and reads its reply. `messages.py` packs and parses the messages.
-* `interfaces.py` queries interfaces, addresses and offloads.
+* `interfaces.py` queries interfaces and addresses, and `ethtool.py` drivers and offloads.
 * `flood_group.py` keeps an interface in the flood group, using `group_address.py`.
 * `device.py` queries a device's XDP features. `veth_peer.py` finds the peer of a veth.
 * `routes.py` resolves next hops and manages neighbours, using `route_messages.py`.
@@ -22,6 +22,12 @@ such as `link()` and `resolve()`, are exported here.
 """
 
 from pyxdp_gossip.netlink.conntrack import ConntrackListener, tracked_connections
+from pyxdp_gossip.netlink.ethtool import (
+    has_rx_vlan_offload,
+    has_tx_checksum_offload,
+    private_flags,
+    rx_ring_size,
+)
 from pyxdp_gossip.netlink.group_address import join_group_address, leave_group_address
 from pyxdp_gossip.netlink.interfaces import (
     Link,
@@ -30,16 +36,12 @@ from pyxdp_gossip.netlink.interfaces import (
     device_of,
     duplicates,
     first_address,
-    has_rx_vlan_offload,
-    has_tx_checksum_offload,
     index_of,
     interface_with,
     link,
     link_exists,
     lowest_devices,
-    private_flags,
     queues,
-    rx_ring_size,
     stack_tx_queues,
     xdp_ports,
 )

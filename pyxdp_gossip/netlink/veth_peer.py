@@ -14,7 +14,8 @@ from typing import Final
 
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.device import query_state
-from pyxdp_gossip.netlink.interfaces import RTM_GETLINK, Link, has_gro, has_tx_checksum_offload
+from pyxdp_gossip.netlink.ethtool import has_gro, has_tx_checksum_offload
+from pyxdp_gossip.netlink.interfaces import RTM_GETLINK, Link
 from pyxdp_gossip.netlink.messages import (
     IFLA_IFNAME,
     IFLA_LINK,

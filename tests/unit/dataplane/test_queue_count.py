@@ -7,7 +7,7 @@ import struct
 
 import pytest
 
-from pyxdp_gossip.netlink import interfaces, messages
+from pyxdp_gossip.netlink import ethtool, interfaces, messages
 
 
 def test_driver_without_channels_has_as_many_queues_as_rx_rings(
@@ -15,7 +15,7 @@ def test_driver_without_channels_has_as_many_queues_as_rx_rings(
 ) -> None:
     """sfc allocates 64 queues in efx_pci_probe(), and has no `ethtool -l`."""
     replies = {0x2D: struct.pack("=IIQ176x", 0x2D, 0, 8)}  # ETHTOOL_GRXRINGS
-    monkeypatch.setattr(interfaces, "_ethtool", lambda _name, command, _size: replies.get(command))
+    monkeypatch.setattr(ethtool, "_ethtool", lambda _name, command, _size: replies.get(command))
     values = {
         messages.IFLA_IFNAME: messages.text("eth0"),
         messages.IFLA_NUM_RX_QUEUES: messages.u32(64),
