@@ -18,10 +18,10 @@ from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.dataplane import check_hand_off
 from pyxdp_gossip.dataplane.checks import faults, interface_hint
 from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.identity import conflict_of, underlay_address
 from pyxdp_gossip.dataplane.loops.xsk_loops import needs_generic_mode
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.dataplane.uplink_choice import underlay_address, uplink_conflict
 from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
@@ -80,7 +80,7 @@ def _check_interfaces(config: Config) -> None:
         fault, remedy = interface_hint.why_unusable(link, config.host.uplinks)
         if fault:
             raise ConfigError(f"{fault}: {remedy}")
-    if conflict := conflict_of(links):
+    if conflict := uplink_conflict(links):
         raise ConfigError(
             f"[host] interfaces: {conflict}; list only one of them, and route both the clients and "
             "the other hosts through it"

@@ -22,7 +22,7 @@ tables, from one thread. The programs, the loops and other processes read them w
 
 * `dataplane.py` defines `Dataplane`, which owns the life cycle and the parts for the other jobs.
 * `settings.py` derives the programs' settings from the configuration.
-* `identity.py` fills in this host's interface and id.
+* `uplink_choice.py` fills in this host's interfaces, and `identity.py` its id.
 * `uplink.py` describes an interface that receives client traffic.
 * `attachments.py` attaches, restores and detaches all programs.
 * `xdp_program.py` attaches the XDP program by a link or through libxdp's dispatcher.

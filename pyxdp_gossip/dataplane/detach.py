@@ -11,7 +11,6 @@ from pyxdp_gossip._native import ConfigStruct
 from pyxdp_gossip.bpf.libbpf import AdoptionError
 from pyxdp_gossip.bpf.links import PinnedLink
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.identity import with_interface
 from pyxdp_gossip.dataplane.maps.pins import (
     LAYOUT_ID,
     FolderLock,
@@ -20,6 +19,7 @@ from pyxdp_gossip.dataplane.maps.pins import (
     remove_maps,
 )
 from pyxdp_gossip.dataplane.programs import link_pins, next_program, repin, sent_resets, tc
+from pyxdp_gossip.dataplane.uplink_choice import with_interface
 from pyxdp_gossip.errors import HostError, RunningError
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Fills in this host's interface and id, so that all hosts can share one configuration file.
+"""Selects and stores this host's id, so that all hosts can share one configuration file.
 
 A host without a configured id starts with the low 16 bits of its address, which are unique in most
 POPs. If the gossip shows that this id is taken, the host picks a random one. The id is stored in a
@@ -12,11 +12,8 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import socket
-from collections.abc import Container, Sequence
+from collections.abc import Container
 from dataclasses import replace
-from fnmatch import fnmatchcase
-from itertools import combinations
 from pathlib import Path
 from typing import Any
 
@@ -24,119 +21,9 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID, HOST_ID_MAX
 from pyxdp_gossip.config.text_file import read_text
+from pyxdp_gossip.dataplane.uplink_choice import underlay_address, with_interface
 from pyxdp_gossip.descriptors.folders import make_folder
-from pyxdp_gossip.errors import ConfigError, HostError
-from pyxdp_gossip.netlink.interfaces import addresses_of, is_ethernet, is_tunnel
-from pyxdp_gossip.netlink.routes import default_route
-from pyxdp_gossip.session import Address
-
-
-def underlay_address(config: Config) -> Address:
-    """Returns the address at which the other hosts reach this one.
-
-    An unnumbered uplink has no address. The host's address is then the default route's source.
-
-    Raises:
-        HostError: the interface is missing, or has no address.
-    """
-    vips = {service.vip for service in config.services}
-    version, interface = config.gossip.version or 4, config.host.interface
-    try:
-        return config.host.address or netlink.first_address(interface, version, vips)
-    except HostError as error:
-        route = default_route(version)
-        if interface not in route.interfaces:
-            raise
-        if route.source and route.source not in vips:
-            return route.source
-        needs_members = len(route.interfaces) > 1 and config.gossip.group is not None
-        advice = "; with several uplinks, also set [gossip] members" * needs_members
-        raise HostError(f"{error}{advice}") from None
-
-
-def with_interface(config: Config) -> Config:
-    """Returns the configuration with interface names, if it has none or only a glob pattern.
-
-    Of the default route's interfaces, it takes all that the agent can serve together. With
-    multicast that is only one. The first of them determines the host's address.
-
-    Raises:
-        HostError: no interface fits, or several do and none has the default route.
-    """
-    pattern = config.host.interface or "*"
-    if not set(pattern) & set("*?["):
-        return config
-    names = [name for _, name in socket.if_nameindex() if fnmatchcase(name, pattern)]
-    if not config.host.interface or len(names) != 1:
-        address = config.host.address
-        route = default_route(address.version if address else config.gossip.version or 4)
-        names = _best_first(config, [name for name in route.interfaces if name in names])
-        if not names:
-            matching = f' that matches "{pattern}"' if config.host.interface else ""
-            raise HostError(f"no interface{matching} has the default route: set [host] interface")
-    uplinks = names[:1]
-    for name in () if config.gossip.group else names[1:]:
-        if not why_not_together([*uplinks, name]):
-            uplinks.append(name)
-    several = tuple(uplinks) if len(uplinks) > 1 else ()
-    return replace(config, host=replace(config.host, interface=uplinks[0], interfaces=several))
-
-
-def _best_first(config: Config, names: list[str]) -> list[str]:
-    """Sorts possible uplinks. Those of equal rank keep their order.
-
-    The previous agent's uplinks come first, because its programs still forward there, and the
-    other hosts know this host by that address.
-    """
-    if len(names) < 2:
-        return names
-    # The offline commands import this module, and must work without libxdp.
-    from pyxdp_gossip.dataplane.programs import link_pins
-
-    attached = link_pins.interface_indexes(config.dataplane.pins)
-
-    def rank(name: str) -> tuple[int, bool, bool, bool]:
-        link = netlink.link(name)
-        device = netlink.device_of(link).index
-        place = attached.index(device) if device in attached else len(attached)
-        return place, is_tunnel(link), not _has_address(config, name), not link.up
-
-    return sorted(names, key=rank)
-
-
-def _has_address(config: Config, name: str) -> bool:
-    """Returns whether an interface has `[host] address`, or without that key any usable one."""
-    if config.host.address:
-        return config.host.address in addresses_of(name)
-    vips = {service.vip for service in config.services}
-    try:
-        netlink.first_address(name, config.gossip.version or 4, vips)
-    except HostError:
-        return False
-    return True
-
-
-def why_not_together(names: Sequence[str]) -> str:
-    """Returns why one agent cannot serve all of these interfaces, or "" if it can.
-
-    Raises:
-        HostError: an interface is missing.
-    """
-    links = [netlink.link(name) for name in names]
-    for link in links:
-        if not is_ethernet(link):
-            return f"{link.name} is not an Ethernet interface"
-    return conflict_of(links)
-
-
-def conflict_of(links: Sequence[netlink.Link]) -> str:
-    """Returns why the agent refuses to start on these interfaces together, or ""."""
-    for link, other in combinations(links, 2):
-        if (device := netlink.device_of(link).name) == netlink.device_of(other).name:
-            return f"{link.name} and {other.name} use the same device, {device}"
-        if link.vrf != other.vrf:
-            return f"{link.name} and {other.name} are not in the same VRF"
-    return ""
+from pyxdp_gossip.errors import ConfigError
 
 
 def with_identity(config: Config, taken: Container[int] = ()) -> Config:

@@ -21,7 +21,8 @@ from pyxdp_gossip.cli.doctor.routing_daemon import announced
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.member_source import MemberSource, ResolvedMembers
 from pyxdp_gossip.config.text_file import read_toml
-from pyxdp_gossip.dataplane.identity import underlay_address, with_identity, with_interface
+from pyxdp_gossip.dataplane.identity import with_identity
+from pyxdp_gossip.dataplane.uplink_choice import underlay_address, with_interface
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.session import Address
 

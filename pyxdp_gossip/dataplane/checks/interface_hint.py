@@ -10,8 +10,8 @@ from contextlib import closing, suppress
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.identity import why_not_together
 from pyxdp_gossip.dataplane.programs import link_pins
+from pyxdp_gossip.dataplane.uplink_choice import automatic_uplink_conflict
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.netlink.interfaces import is_ethernet
@@ -35,7 +35,7 @@ def advice_to_add(config: Config, names: Sequence[str], traffic: str) -> str:
     host, options = config.host, config.dataplane
     wanted = [*host.uplinks, *names]
     try:
-        obstacle = why_not_together(wanted)
+        obstacle = automatic_uplink_conflict(wanted)
     except HostError:
         obstacle = "an interface was deleted"
     if obstacle:
