@@ -17,10 +17,11 @@ import pytest
 from pyxdp_gossip._native import LINGER, OwnershipLog
 from pyxdp_gossip.agent.network.echoes import Echoes
 from pyxdp_gossip.agent.network.probes import InboundPaths
+from pyxdp_gossip.agent.packet_events import READS_MAX, PacketEvents
 from pyxdp_gossip.agent.reset.follow_ups import FollowUps
 from pyxdp_gossip.agent.sessions import resync as resync_module
 from pyxdp_gossip.agent.sessions.close_poller import BATCHES_MAX, POLL_BATCH
-from pyxdp_gossip.agent.sessions.event_reader import EVENTS_PER_READ, READS_MAX, EventReader
+from pyxdp_gossip.agent.sessions.event_reader import EVENTS_PER_READ, EventReader
 from pyxdp_gossip.agent.sessions.resync import INTERVAL_NS, STEP_NS
 from pyxdp_gossip.agent.sessions.udp import UdpSessions
 from pyxdp_gossip.bpf.libbpf import possible_cpus
@@ -66,7 +67,9 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> FakeKernel:
 
 def reader_of(plane, log: OwnershipLog) -> EventReader:
     echoes, inbound = Echoes(lambda *_: False), InboundPaths(lambda _: None)
-    return EventReader(plane, log, BY_SLOT, NO_DATAGRAMS, FollowUps(0), echoes, inbound)
+    tickles = FollowUps(0)
+    packets = PacketEvents(plane, tickles, echoes, inbound)
+    return EventReader(plane, log, BY_SLOT, NO_DATAGRAMS, tickles, packets)
 
 
 def make_reader(kernel: Any) -> EventReader:
