@@ -20,7 +20,7 @@ class ServerProbe:
         maps = SimpleNamespace(outcomes=SimpleNamespace(refused_at=resets, kernel_resets=resets))
         plane = SimpleNamespace(settings=SimpleNamespace(services=self.slots), maps=maps)
         errors = SimpleNamespace(catch=suppress)
-        context = SimpleNamespace(plane=plane, slots=self.slots, errors=errors)
+        context = SimpleNamespace(dataplane=plane, slots=self.slots, errors=errors)
         self.servers = kind(context, 0, self.behind_nat)
         self._clock = count(step=3600 * NS_PER_S)
         self._polled, self._found = None, []

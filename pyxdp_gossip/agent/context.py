@@ -28,7 +28,7 @@ class AgentContext:
     """
 
     config: Config
-    plane: Dataplane
+    dataplane: Dataplane
     services: dict[int, Service]
     slots: dict[Service, int]
     log: Logger

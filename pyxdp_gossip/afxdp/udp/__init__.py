@@ -35,7 +35,7 @@ AF_XDP sockets with their `UdpQueues`, and the `UdpLeases`.
     udp_filter.py     packs the maps of the XDP program
     header_copier.py  attaches the tc program that copies the headers of replies
     notifications.py  subscribes to the changes that end leases
-    fast_path.py      opens an interface's AF_XDP sockets, which the ports of a process share
+    shared_sockets.py opens an interface's AF_XDP sockets, which the ports of a process share
     stack_sockets.py  binds the ordinary sockets of a `UdpSocket`
     port.py           joins both paths of one port
     transport.py      presents a port as an asyncio transport

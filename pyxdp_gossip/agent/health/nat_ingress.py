@@ -49,7 +49,7 @@ class NatIngressCheck:
             if len(unseen) >= SESSIONS_MIN:
                 (self._slot, self._index), self._expires_at = unseen[0], now + HOLD_NS
         if now < self._expires_at and self._slot in self._context.services:
-            return clients_unseen(self._context.plane, self._index)
+            return clients_unseen(self._context.dataplane, self._index)
         return {}
 
     def _unseen(self, now: int) -> list[tuple[int, int]]:
@@ -57,7 +57,7 @@ class NatIngressCheck:
         records, before = self._sample(now), self._last
         self._last = set(map(session_in, records))
         lasting = (EventRecord.unpack(record) for record in records if session_in(record) in before)
-        services, plane = self._context.services, self._context.plane
+        services, plane = self._context.services, self._context.dataplane
         routes = [
             (
                 record.slot,

@@ -35,7 +35,7 @@ class Resets:
     """
 
     def __init__(self, context: AgentContext, vrf: int) -> None:
-        self._plane = plane = context.plane
+        self._plane = plane = context.dataplane
         self._services = context.services
         self._packets = ClientPackets(vrf)
         self.tickles = TickleScheduler(context.config, plane.maps, self._services, self._packets)

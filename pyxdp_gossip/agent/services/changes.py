@@ -27,7 +27,7 @@ class ServiceChanges:
         self._context = context
         self._services = context.services
         self._slots = context.slots
-        self._plane = context.plane
+        self._plane = context.dataplane
         self._log = context.log
         self._sessions = sessions
         self.held: dict[Service, str] = {}

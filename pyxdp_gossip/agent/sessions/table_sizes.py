@@ -55,9 +55,9 @@ class TableSizes:
 
     def __init__(self, context: AgentContext, announced: Callable[[], int]) -> None:
         self._context = context
-        self._plane = context.plane
+        self._plane = context.dataplane
         self._announced = announced
-        self._refused = dict.fromkeys(context.plane.maps.tables, 0)
+        self._refused = dict.fromkeys(context.dataplane.maps.tables, 0)
         self._paused_until = 0
         self._family = 0
         self._level = self._steady_at = 0

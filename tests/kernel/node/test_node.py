@@ -293,7 +293,7 @@ def test_start_without_descriptors_leaves_the_old_programs_attached(
     late = node_of(host)
     with monkeypatch.context() as short:
         # The event loop is the last part of the startup that needs descriptors.
-        short.setattr("pyxdp_gossip.agent.runtime.dispatcher.EventLoop", refuse)
+        short.setattr("pyxdp_gossip.agent.runtime.core_events.EventLoop", refuse)
         with pytest.raises(OSError, match="Too many open files"):
             host.namespace.run(late.start)
     assert host.attached() == EVERYTHING

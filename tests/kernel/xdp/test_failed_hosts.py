@@ -134,7 +134,7 @@ def test_exiting_agent_leaves_held_clients_to_its_peers(
     plane, now = host.plane, host.clock.now_ns
     fail_peer(host, policy)
     plane.maps.heartbeat(now)
-    context = SimpleNamespace(plane=plane, services={}, config=plane.settings.config)
+    context = SimpleNamespace(dataplane=plane, services={}, config=plane.settings.config)
     with closing(host.namespace.run(Resets, context, 0)) as resets:
         resets.leave_to_peers({PEER: MemberState.DEAD}, now)
     heartbeat_ns = int.from_bytes(plane.maps.by_name["config"].lookup(bytes(4))[:8], "little")

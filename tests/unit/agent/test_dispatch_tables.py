@@ -3,7 +3,7 @@
 
 from typing import get_args
 
-from pyxdp_gossip.agent.runtime.dispatcher import HANDLERS
+from pyxdp_gossip.agent.runtime.core_events import HANDLERS
 from pyxdp_gossip.gossip.core import _EVENTS
 from pyxdp_gossip.gossip.events import IncomingEvent, OutgoingEvent
 from pyxdp_gossip.gossip.wire.codec import _ENCODERS

@@ -36,7 +36,7 @@ class Host(serving.Serving):
         plane = Mock(gone_vips=(), maps=SimpleNamespace(outcomes=outcomes))
         plane.settings = SimpleNamespace(services=slots, address=UNDERLAY)
         context = SimpleNamespace(
-            config=CONFIG, plane=plane, slots=slots, services={0: WEB}, log=Mock(),
+            config=CONFIG, dataplane=plane, slots=slots, services={0: WEB}, log=Mock(),
             errors=SimpleNamespace(catch=suppress),
         )  # fmt: skip
         pop.current = self

@@ -63,22 +63,22 @@ def test_only_a_table_without_a_configured_size_grows() -> None:
 def test_table_grows_once_for_members_that_appear_one_after_another(monkeypatch) -> None:
     monkeypatch.setattr(TableSizes, "_memory_limit", lambda _self: 4096 * MIB)
     context, announced = Mock(), [0]
-    context.plane.growth = None
-    context.plane.maps.tables = {4: Mock(open_sessions=1000)}
-    context.plane.settings = Mock(sessions_max=INITIAL_SESSIONS, buckets=BUCKETS)
+    context.dataplane.growth = None
+    context.dataplane.maps.tables = {4: Mock(open_sessions=1000)}
+    context.dataplane.settings = Mock(sessions_max=INITIAL_SESSIONS, buckets=BUCKETS)
     sizes = TableSizes(context, lambda: announced[0])
     for tick in range(1, 13):
         announced[0] = min(tick, 10) * 2_000_000
         assert not sizes.make_room(100_000, tick * 100_000_000)
-    context.plane.begin_growth.assert_called_once_with(4, buckets_for(40_000_000))
+    context.dataplane.begin_growth.assert_called_once_with(4, buckets_for(40_000_000))
 
 
 @pytest.mark.parametrize("announced", [0, 1_000_000])
 def test_large_table_is_faulted_in_by_steps_only_for_a_busy_pop(monkeypatch, announced) -> None:
     monkeypatch.setattr(table_sizes, "STEP_S", 0)
     context = Mock(**{"config.table.grows.return_value": False})
-    context.plane.maps.tables = {4: SessionTable(sessions=table_sizes.PREFAULT_SLOTS_MIN)}
-    context.plane.settings.services = {Service.parse("198.51.100.1:443"): 0}
+    context.dataplane.maps.tables = {4: SessionTable(sessions=table_sizes.PREFAULT_SLOTS_MIN)}
+    context.dataplane.settings.services = {Service.parse("198.51.100.1:443"): 0}
     sizes = TableSizes(context, lambda: announced)
     steps = next(step for step in range(100) if sizes.make_room(announced, 0))
     assert steps >= 15 if announced else steps == 0
