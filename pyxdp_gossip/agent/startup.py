@@ -132,6 +132,7 @@ def make_core(
         log=log,
         owners=plane.owners,
         tables={4: plane.table4, 6: plane.table6},
+        # A program may have changed these two settings with dataclasses.replace().
         timing=replace(
             config.gossip.timing,
             silence_ms=config.dataplane.silence_s * 1000,

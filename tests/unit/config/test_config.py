@@ -339,3 +339,9 @@ def test_udp_session_type_defaults_by_port(
     service = {"vip": "198.51.100.1", "port": port, "protocol": "udp"} | more
     config = Config.from_dict(minimal_config() | {"service": [service], "quic": [{}]})
     assert config.services[0].sessions == sessions
+
+
+def test_timing_has_the_keys_that_set_it() -> None:
+    gossip = {"insecure": True, "flush_interval_ms": 20, "forget_after_s": 60}
+    timing = Config.from_dict({"gossip": gossip, "dataplane": {"silence_s": 10}}).gossip.timing
+    assert (timing.calm_interval_ms, timing.silence_ms, timing.forget_ms) == (20, 10_000, 60_000)
