@@ -40,7 +40,7 @@ MOVED: Final = {
 
 
 class MovedModule(ModuleType):
-    """Forwards attribute access to the module's new path, which it imports on first use."""
+    """Deprecated: an old module path. It imports the new one on first use, and forwards to it."""
 
     def __getattr__(self, name: str) -> Any:
         # Tools that inspect every entry of sys.modules must not trigger the import.
@@ -60,4 +60,5 @@ def register() -> None:
     """
     for name in MOVED:
         path = f"pyxdp_gossip.{name}"
-        sys.modules.setdefault(path, MovedModule(path))
+        docstring = f"Deprecated: this module is now pyxdp_gossip.{MOVED[name]}."
+        sys.modules.setdefault(path, MovedModule(path, docstring))
