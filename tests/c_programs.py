@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import os
 import re
 import subprocess
 from collections.abc import Callable
@@ -17,7 +18,9 @@ from tools.paths import ROOT
 
 CSRC: Final = ROOT / "csrc"
 PROGRAMS: Final = ROOT / "tests" / "c"
-CACHE: Final = ROOT / "build" / "tests"  # The object files of the most recently compiled sources.
+# The object files of the most recently compiled sources. `make test` runs as root, so each user has
+# a folder of their own.
+CACHE: Final = ROOT / "build" / f"tests-{os.geteuid()}"
 CHECKED: Final = (
     "-std=gnu11", "-g1", "-fPIC", "-Wall", "-Wextra", "-Werror", "-fno-strict-aliasing",
     "-fno-omit-frame-pointer",
