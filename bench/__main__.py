@@ -122,7 +122,7 @@ def benchmark(name: str) -> click.Command:
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         if pin:
             pin_to_cpus(pin)
-        described = machine.describe()  # Read the load average before the benchmark raises it.
+        described = machine.describe()
         rows = BENCHMARKS[name](seed, **more)
         show(Console(width=min(Console().width, TABLE_COLUMNS_MAX)), rows)
         if path:

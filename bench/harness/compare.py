@@ -55,10 +55,11 @@ Differences in memory layout alone cause this much variation between two runs.
 RANGE_ROUNDS_MIN: Final = 5
 # The load average per core above which a machine counts as busy, and its figures as unreliable.
 BUSY_SHARE: Final = 0.5
+IDLE_SHARE_MIN: Final = 0.9  # This replaces the load average in a file that has `idle_share`.
 # The sending method (see sender.py) that is assumed for a row without a "sender" key.
 DEFAULT_SENDER: Final = "live frames"
 # Two machine descriptions may differ in these keys without a warning.
-IGNORED_MACHINE_KEYS: Final = ("load_at_start", "release", "source")
+IGNORED_MACHINE_KEYS: Final = ("idle_share", "load_at_start", "release", "source")
 
 TIMES: Final = ("ns", "us", "µs", "ms", "s")
 COSTS: Final = ("bytes", "%", "deaths", "missing", "datagrams")
@@ -361,7 +362,10 @@ def differences(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
             lines.append(f"the machines differ: {key}: {old.get(key)} in A, {new.get(key)} in B")
     for name, machine in (("A", old), ("B", new)):
         load, cores = machine.get("load_at_start"), machine.get("cores")
-        if is_number(load) and is_number(cores) and load > cores * BUSY_SHARE:
+        if is_number(idle := machine.get("idle_share")):
+            if idle < IDLE_SHARE_MIN:
+                lines.append(f"{name} was measured on a busy machine: {idle:.0%} idle")
+        elif is_number(load) and is_number(cores) and load > cores * BUSY_SHARE:
             lines.append(f"{name} was measured on a busy machine: load {load} on {cores} cores")
     return lines
 

@@ -50,9 +50,9 @@ YARDSTICK_DATA: Final = bytes(1 << 18)
 
 
 def describe() -> dict[str, Any]:
-    """Returns the machine's hardware, kernel, compiler and current load.
+    """Returns the machine's hardware, kernel and compiler, and how idle it is during one second.
 
-    Call this function before measuring, so that the load average does not include the benchmark.
+    Call this function before measuring. "load_at_start" may still include an earlier benchmark.
     """
     memory_kib = int(Path("/proc/meminfo").read_text().split()[1])
     return {
@@ -68,7 +68,21 @@ def describe() -> dict[str, Any]:
         "release": RELEASE,
         "source": _source(),
         "load_at_start": round(os.getloadavg()[0], 2),
+        "idle_share": idle_share(),
     }
+
+
+def idle_share() -> float:
+    """Returns the share of all CPUs' time that is idle in the next second (/proc/stat, proc(5))."""
+
+    def ticks() -> list[int]:
+        # The eight fields end with the time that a hypervisor has stolen. The fourth is idle.
+        return [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]
+
+    before = ticks()
+    time.sleep(1)
+    spent = [now - earlier for now, earlier in zip(ticks(), before, strict=True)]
+    return round(spent[3] / max(1, sum(spent)), 2)
 
 
 def _processor() -> dict[str, Any]:

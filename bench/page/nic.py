@@ -37,8 +37,9 @@ second load, at 70 % of the rate just measured, and include the sender's own. Ea
 compares returned packets byte for byte, and uploads to a TCP server on the host, which the baseline
 cuts off.
 
-Measured by `{command}`, with Linux {guest_kernel} under QEMU on {cpu}. The command
-`python -m bench nic PORT PORT` runs [the same on your own NIC](../../bench/nic/README.md)."""
+Measured by `{command}` with version {release}, on Linux {guest_kernel} under QEMU on {cpu}.
+The command `python -m bench nic PORT PORT` runs
+[the same on your own NIC](../../bench/nic/README.md)."""
 
 
 def display_name(forwarder: str) -> str:
@@ -80,4 +81,5 @@ def section_lines(result: Result | None, table: Callable[..., Sequence[str]]) ->
     yield "\n## Zero-copy, on emulated NICs\n"
     yield from table(COLUMNS, [cells(row) for row in rows])
     facts = {**rows[0], "peer": display_name(rows[0]["peer"]), "cpu": result.machine["cpu"]}
-    yield "\n" + METHOD.format(command=result.command, **facts)
+    release = result.machine.get("release", "unknown")
+    yield "\n" + METHOD.format(command=result.command, release=release, **facts)

@@ -21,14 +21,12 @@ class Section:
         benchmark: the name of the benchmark whose rows the table shows.
         lines: maps the name of each line to the values that identify its row.
         method: the paragraph below the table, on the set-up and on what limits the results.
-        summary: a sentence that replaces the table, with fields for its lowest and highest ratio.
     """
 
     title: str
     benchmark: str
     lines: Mapping[str, Mapping[str, Any]]
     method: str
-    summary: str = ""
 
     def named(self, rows: Sequence[Row]) -> Iterator[tuple[str, Row]]:
         """Yields each line that was measured, with its row."""
@@ -40,10 +38,6 @@ class Section:
 
 def _load(what: str, variant: str = "ours-xsk", peer: str = "XDP_PASS") -> dict[str, str]:
     return {"what": what, "variant": variant, "peer": peer}
-
-
-def _forwarder(name: str, peer: str) -> dict[str, Any]:
-    return {"forwarder": name, "peer": peer, "queues": 1}
 
 
 def _lookup(family: int | None, entries: int, hit_percent: int) -> dict[str, Any]:
@@ -71,6 +65,10 @@ OWN_TRAFFIC: Final = Section(
         "new connections that close at once": _load("connections"),
         "the same, compared with no XDP program": _load("connections", peer="nothing"),
         "new connections that live long enough to be announced": _load("announced connections"),
+        "the same in a POP of two": _load("announced connections", "ours-xsk-pair"),
+        "the same, with two packets after the proxy's close": _load(
+            "connections with late packets", "ours-xsk-pair"
+        ),
         "new HTTPS connections": _load("HTTPS connections"),
         "new HTTPS connections, compared with no XDP program": _load(
             "HTTPS connections", peer="nothing"
@@ -81,7 +79,8 @@ OWN_TRAFFIC: Final = Section(
     "A higher ratio is better. Each rate is what one core would reach, computed from the CPU time "
     "of client, nginx, agent and veth together. Connections that close at once are never "
     "announced, so they cost no table entry and no gossip. The agent has the file that `init` "
-    "writes. The POP has one host: [scaling.md](scaling.md) has what each further host adds.\n\n"
+    "writes. The POP has one host, unless a line says otherwise: "
+    "[scaling.md](scaling.md) has what each further host adds.\n\n"
     "The comparison with an empty XDP program shows this project's own cost. The one with no "
     "program adds the driver's cost of XDP, which on a veth includes a copy of each packet. The "
     "own cost is that of the XDP and sockops programs, the agent, and two tc filters. This host "
@@ -168,18 +167,8 @@ LOOP: Final = Section(
     },
     "A lower figure is better. The loop runs on rings in memory, without the driver and the XDP "
     "program. The other loop only copies the outer headers. A minimal frame takes 67 ns at "
-    "10 Gbit/s. The frames are of a million sessions with 16 owners, and have the XDP program's "
-    "note. They are in the core's own cache, which a NIC's are not.",
-)
-STEADY: Final = Section(
-    "Forwarding under a steady load",
-    "forward",
-    {
-        "XDP program": _forwarder("ours-xdp", "xdp-macswap"),
-        "AF_XDP loop": _forwarder("ours-xsk-loop", "testpmd"),
-    },
-    "A higher ratio is better. A veth runs the XDP program on the sender's core, so that core "
-    "limits all four rates. The result file also counts lost frames, with one queue and with two.",
+    "10 Gbit/s. The frames are of a million sessions with 16 owners, and the XDP program has "
+    "already looked them up. They are in the core's own cache, which a NIC's are not.",
 )
 PLANES: Final = Section(
     "CPU time of the two planes",
@@ -190,22 +179,6 @@ PLANES: Final = Section(
     },
     "A lower ratio is better. Wake-ups limit the loop at a low rate, and copy mode at a high one. "
     "The time includes the veth, the sender's system call and the sink.",
-)
-FORMATS: Final = Section(
-    "Tunnel formats",
-    "formats",
-    {
-        f"{plane_name}, {format_name}": {"forwarder": f"ours-{plane}-{name}"}
-        for plane, plane_name in (("xdp", "XDP program"), ("xsk", "AF_XDP loop"))
-        for name, format_name in (
-            ("gue", "GUE"),
-            ("geneve", "Geneve"),
-            ("vxlan", "VXLAN"),
-            ("gue-ipv6", "GUE over IPv6"),
-        )
-    },
-    "The set-up is the [steady load](#forwarding-under-a-steady-load).",
-    summary="With GUE, Geneve or VXLAN, both planes reach {} to {} times their rate with IP-in-IP.",
 )
 GOSSIP: Final = Section(
     "Gossip",
@@ -279,26 +252,27 @@ CALLS: Final = Section(
     {
         name: {"what": what, "peer": peer}
         for name, what, peer in (
-            ("`HeaderTemplate.build`", "HeaderTemplate.build", "scapy"),
-            ("`HeaderTemplate.apply`", "HeaderTemplate.apply, 60 bytes", "scapy"),
-            ("the same, compared with its floor", "HeaderTemplate.apply, 60 bytes", JOINING),
+            ("`HeaderTemplate.apply`", "HeaderTemplate.apply, 60 bytes", JOINING),
             ("the same with 1,514 bytes", "HeaderTemplate.apply, 1514 bytes", JOINING),
             ("`Forwarder.forward`, 64 frames", "Forwarder.forward, 60 bytes", JOINING),
-            ("`session_keys`, IPv4 texts", "session_keys, IPv4 texts", "inet_pton"),
-            ("`session_keys`, IPv6 texts", "session_keys, IPv6 texts", "inet_pton"),
-            ("`session_keys`, `Session` objects", "session_keys, IPv4 objects", "inet_pton"),
             ("`XskSocket.send`, one frame", "XskSocket.send, one frame", "AF_PACKET socket"),
             ("`XskSocket.send`, 64 frames", "XskSocket.send, 64 frames", "AF_PACKET socket"),
             ("`RemoteNode.stats()`, 2 services", "RemoteNode.stats(), 2 services", AS_JSON),
             ("the same with 2,048 services", "RemoteNode.stats(), 2,048 services", AS_JSON),
         )
+    }
+    | {
+        "`RemoteNode.is_ready`": _case("RemoteNode.is_ready", "ours"),
+        "`RemoteNode.status()`": _case("RemoteNode.status()", "ours"),
+        "a bare round trip on a new Unix socket": _case(
+            "RemoteNode.is_ready", "floor: a bare round trip"
+        ),
     },
-    "A lower ratio is better. The frames have 60 bytes, and the headers are GUE over IPv4. scapy "
-    "gets ready-made layers, and computes the lengths and checksums. The other comparisons are "
-    "floors: joining a header and a packet, packing an address and a port, and encoding and "
-    "decoding the agent's reply. The forwarder's table fits into the cache here. `send` uses a "
-    "veth in copy mode, where the kernel takes nearly all the time. `stats()` also waits for one "
-    "iteration of the agent.",
+    "A lower ratio is better. The frames have 60 bytes, and the headers are GUE over IPv4. The "
+    "comparisons are floors: joining a header and a packet, and encoding and decoding the agent's "
+    "reply. The forwarder's table fits into the cache here. `send` uses a veth in copy mode, where "
+    "the kernel takes nearly all the time. The agent is idle. `stats()` and `status()` wait for "
+    "its next iteration, and `status()` runs the self-checks.",
 )
 BUSY, SPARSE = "UDP echo in bursts of 224", "UDP echo at 1,000 a second"
 ONE_TIME, LONG = "UDP echo, one-time clients", "UDP echo, one-time clients, 1,200 bytes"
@@ -375,9 +349,7 @@ SECTIONS: Final = (
     PACKETS,
     FORWARDING,
     LOOP,
-    STEADY,
     PLANES,
-    FORMATS,
     GOSSIP,
     LOOKUPS,
     FORWARDER,

@@ -277,3 +277,15 @@ def test_critical_values_match_the_mann_whitney_tables() -> None:
     # and U <= 16 for 10 and 10.
     assert compare.critical_rank(7, 7) == 5
     assert compare.critical_rank(10, 10) == 17
+
+
+def test_idle_share_overrides_the_load_that_an_earlier_benchmark_left(tmp_path: Path) -> None:
+    rows = [lookup_row(9, samples(20, 1))]
+    files = [
+        write(tmp_path / "a.json", "lookup", rows, load_at_start=15.9, idle_share=0.99),
+        write(tmp_path / "b.json", "lookup", rows, idle_share=0.5),
+    ]
+    output = CliRunner().invoke(main, ["compare", *map(str, files)]).output
+    assert "B was measured on a busy machine: 50% idle" in output
+    assert "A was measured" not in output
+    assert "differ" not in output

@@ -75,6 +75,7 @@ def test_the_machine_and_the_build_are_described() -> None:
     description = machine.describe()
     assert json.loads(json.dumps(description)) == description
     assert description["load_at_start"] >= 0
+    assert 0 <= description["idle_share"] <= 1
     assert set(description["huge_pages"]) == {"enabled", "shmem_enabled"}
     assert " -O" in description["compiler"], "the flags of the extension that is loaded"
     assert {"cpu", "cpu_flags", "cores", "cpus", "memory_gib", "kernel", "python", "source"} < set(

@@ -119,7 +119,8 @@ def page(
 def _machine_line(machine: Mapping[str, Any]) -> str:
     kernel = machine["kernel"].partition("-")[0]
     size = f"{machine['cores']} processors, {machine['memory_gib']:g} GiB"
-    return f"Last played on {machine['cpu']}, {size}, Linux {kernel}; source {machine['source']}."
+    version = f"version {machine['release']} (source {machine['source']})"
+    return f"Last played with {version}, on {machine['cpu']}, {size}, Linux {kernel}."
 
 
 def lines_of(text: str) -> dict[str, str]:
