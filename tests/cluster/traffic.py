@@ -103,6 +103,9 @@ class Http3Clients:
     def __init__(self, cluster: Cluster, vip: str) -> None:
         port = next(_first_ports)
         plan = {"vip": vip, "connections": CLIENTS, "stall_s": TIMEOUT_S, "first_port": port}
+        # kube-proxy's NAT may send the two datagrams of a long ClientHello to different pods. That
+        # fails about one handshake in 1,000, with or without agents.
+        plan["short_hello"] = True
         command = [sys.executable, "-m", "pyxdp_gossip.popbox.http3", json.dumps(plan)]
         self._process = subprocess.Popen(
             [*in_namespace(cluster.namespace("client")), *command],

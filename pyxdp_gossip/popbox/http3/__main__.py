@@ -73,7 +73,9 @@ class Client:
         self.broken = ""
         self.answers = 0
         self.worst = 0.0
-        self._connection = Connection(self._open_socket(), plan.name, plan.datagram)
+        self._connection = Connection(
+            self._open_socket(), plan.name, plan.datagram, plan.short_hello
+        )
         self._send_request()
 
     def _open_socket(self) -> socket.socket:

@@ -22,6 +22,16 @@ DATAGRAM_MAX: Final = 65535
 RESET_MIN: Final = 21
 TOKEN_BYTES: Final = 16
 DEFAULTS: Final = Plan()
+X25519MLKEM768: Final = 0x11EC  # The key share of this TLS group has 1,216 bytes.
+
+
+class _ShortHelloConnection(QuicConnection):
+    """Offers no post-quantum key exchange, for which aioquic has no setting."""
+
+    def _initialize(self, peer_cid: bytes) -> None:
+        super()._initialize(peer_cid)
+        groups = self.tls._supported_groups
+        groups[:] = [group for group in groups if group != X25519MLKEM768]
 
 
 @dataclass(slots=True)
@@ -39,6 +49,7 @@ class Connection:
     Args:
         name: The server name, as in the server's certificate.
         datagram: The largest UDP payload, in bytes.
+        short_hello: Whether the ClientHello must fit into one datagram.
 
     Attributes:
         socket: A connected, non-blocking UDP socket. It may be shared or replaced.
@@ -47,7 +58,11 @@ class Connection:
     """
 
     def __init__(
-        self, udp: socket.socket, name: str = DEFAULTS.name, datagram: int = DEFAULTS.datagram
+        self,
+        udp: socket.socket,
+        name: str = DEFAULTS.name,
+        datagram: int = DEFAULTS.datagram,
+        short_hello: bool = False,
     ) -> None:
         configuration = QuicConfiguration(
             alpn_protocols=[ALPN],
@@ -57,7 +72,8 @@ class Connection:
             max_datagram_size=datagram,
         )
         self.socket = udp
-        self.quic = QuicConnection(configuration=configuration)
+        kind = _ShortHelloConnection if short_hello else QuicConnection
+        self.quic = kind(configuration=configuration)
         self.ended = ""
         self.is_refused = self.is_connected = False
         self._name = name.encode()

@@ -32,6 +32,7 @@ class Plan:
         body: The size of each request's body, in bytes.
         name: The server name, as in the server's certificate.
         first_port: The first of the consecutive source ports, or 0 to let the kernel choose them.
+        short_hello: Whether the ClientHello fits into one datagram, without a post-quantum key.
     """
 
     vip: str = names.VIP4
@@ -44,6 +45,7 @@ class Plan:
     body: int = 0
     name: str = "popbox"
     first_port: int = 0
+    short_hello: bool = False
 
 
 @dataclass(frozen=True, slots=True)
