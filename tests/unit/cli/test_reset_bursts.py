@@ -92,3 +92,11 @@ def test_change_with_idle_clients_is_one_change(mean_idle_s: int) -> None:
     chance = random.Random(1)
     (size,) = sizes([700 + chance.expovariate(1 / mean_idle_s) for _ in range(1000)], 1200)
     assert size > 750
+
+
+@pytest.mark.parametrize("keep_alive_s", [60, 120])
+@pytest.mark.parametrize("background", [0, 0.1])
+def test_change_that_breaks_idle_clients_counts(keep_alive_s: int, background: float) -> None:
+    idle = stale_clients(1000 / keep_alive_s, 700, 700 + keep_alive_s)
+    (size,) = sizes(idle + stale_clients(background, 0, 1200, seed=2), 1200)
+    assert 900 < size < 1050
