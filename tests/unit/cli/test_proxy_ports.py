@@ -35,6 +35,11 @@ def test_process_that_binds_a_vip_is_a_proxy() -> None:
     assert guessed_ports(listeners, has_nat=False) == {("tcp", 9113): "an unknown program"}
 
 
+def test_vpn_does_not_cost_the_only_proxy_its_check() -> None:
+    listeners = {("tcp", ANY, 8883): [PROXY], ("udp", ANY, 51820): []}
+    assert list(guessed_ports(listeners, has_nat=False)) == [("udp", 51820)]
+
+
 def test_only_program_is_a_guess_if_the_proxy_may_be_behind_nat() -> None:
     listeners = {("tcp", ANY, 9113): [EXPORTER]}
     assert guessed_ports(listeners, has_nat=True) == {("tcp", 9113): "'python3'"}
