@@ -14,14 +14,12 @@ import json
 import os
 from collections.abc import Container
 from dataclasses import replace
-from pathlib import Path
-from typing import Any
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID, HOST_ID_MAX
 from pyxdp_gossip.config.text_file import read_text
-from pyxdp_gossip.dataplane.uplink_choice import underlay_address, with_interface
+from pyxdp_gossip.dataplane.uplink_choice import read_id_file, underlay_address, with_interface
 from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import ConfigError
 
@@ -71,23 +69,13 @@ def _machine(config: Config) -> dict[str, str]:
 def id_file_warning(config: Config) -> str:
     """Returns a warning if `[host] id_file` exists but is invalid, or else ""."""
     path = config.host.id_file
-    if not os.path.exists(path) or _read_id_file(path):
+    if not os.path.exists(path) or read_id_file(path):
         return ""
     return f"{path}: ignored, because it is damaged or was edited; to choose an id, set [host] id"
 
 
-def _read_id_file(path: Path) -> dict[str, Any]:
-    """Returns what `store_id` wrote, or {} if the file is missing or invalid."""
-    try:
-        stored: dict[str, Any] = json.loads(read_text(path))
-        is_valid = type(stored["id"]) is int and 0 <= stored["id"] <= HOST_ID_MAX
-    except (ConfigError, ValueError, KeyError, TypeError):
-        return {}
-    return stored if is_valid and stored.keys() & {"address", "mac"} else {}
-
-
 def _stored_id(config: Config) -> int | None:
     """Returns the stored id, unless both the address and the MAC address have changed since."""
-    stored = _read_id_file(config.host.id_file)
+    stored = read_id_file(config.host.id_file)
     is_ours = stored and any(stored.get(name) == value for name, value in _machine(config).items())
     return stored["id"] if is_ours else None
