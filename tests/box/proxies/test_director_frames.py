@@ -141,7 +141,7 @@ def test_director_with_a_backlog_sheds_the_flood_and_nothing_else(tmp_path, flag
         wire.backends_of(known)
         with wire.paused():
             for number, frame in enumerate(known, 10):
-                wire.near.send([*(ack(4, 100 * number + n, flags) for n in range(100)), frame])
+                wire.near.send([*(ack(4, 150 * number + n, flags) for n in range(150)), frame])
             wire.near.send(other_kind)
         arrived = Counter()
         for packet in wire.near.packets(WAIT_TIMEOUT_S):
@@ -150,5 +150,12 @@ def test_director_with_a_backlog_sheds_the_flood_and_nothing_else(tmp_path, flag
             if payload == b"other":
                 break
         assert arrived[b"known"] == len(known)
-        assert 1000 < arrived["flood"] < 10_000
+        assert 8000 < arrived["flood"] < 9000
         assert re.fullmatch(r"overloaded: shed \d+ packets .*\n", wire.process.stdout.readline())
+
+
+def test_director_sheds_nothing_of_a_burst_that_its_ring_holds(tmp_path):
+    with Wire(tmp_path, [2], frames=32768) as wire:
+        with wire.paused():
+            wire.near.send([syn(4, number) for number in range(6000)])
+        assert sum(1 for _ in islice(wire.near.packets(WAIT_TIMEOUT_S), 6000)) == 6000
