@@ -27,7 +27,7 @@ from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memchr, memcmp, memcpy, memset, strncmp
 from posix.mman cimport (MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_POPULATE, MAP_PRIVATE,
                          MAP_SHARED, PROT_READ, PROT_WRITE, mmap)
-from posix.stat cimport fstat, struct_stat
+from posix.stat cimport stat, struct_stat
 from posix.time cimport CLOCK_MONOTONIC_COARSE, clock_gettime, timespec
 
 cdef enum:
