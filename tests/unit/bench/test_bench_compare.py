@@ -288,4 +288,4 @@ def test_idle_share_overrides_the_load_that_an_earlier_benchmark_left(tmp_path: 
     output = CliRunner().invoke(main, ["compare", *map(str, files)]).output
     assert "B was measured on a busy machine: 50% idle" in output
     assert "A was measured" not in output
-    assert "differ" not in output
+    assert "machines differ" not in output

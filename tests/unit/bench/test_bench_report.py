@@ -25,6 +25,7 @@ from tests.unit.bench.bench_results import forward_row, write
 
 COMMITTED = report.read_all(report.RESULTS)
 FORWARD = [forward_row([0.1, 1.0, 4.0, 9.0], [4.0, 2.5, 6.4, 1.0])]
+BACKLOG = [FORWARD[0] | {"peer": "testpmd"}]
 GOSSIP = [{"what": "join", "value": 0.25, "unit": "s"}]
 
 
@@ -34,11 +35,11 @@ def report_page(tmp_path: Path) -> str:
 
 
 def test_line_has_both_figures_the_ratio_and_its_spread(tmp_path: Path) -> None:
-    write(tmp_path / "results" / "forward.json", "forward", FORWARD)
+    write(tmp_path / "results" / "backlog.json", "backlog", BACKLOG, release="0.7.0")
     page = report_page(tmp_path)
-    peer = display_name("xdp-macswap")
-    assert f"| XDP program | 2.00 | Mpps | {peer} | 4.00 | 0.50 | range 0.025 to 9.00 |" in page
-    assert "Measured by `python -m bench forward --seed 1`." in page
+    peer = display_name("testpmd")
+    assert f" with testpmd | 2.00 | Mpps | {peer} | 4.00 | 0.50 | range 0.025 to 9.00 |" in page
+    assert "Measured by `python -m bench backlog --seed 1` with version 0.7.0." in page
     assert "* processor: a processor" in page
 
 
@@ -152,11 +153,11 @@ def test_missing_and_unknown_results_are_marked_as_not_measured(tmp_path: Path) 
 
 
 def test_different_machines_are_listed_separately(tmp_path: Path) -> None:
-    write(tmp_path / "results" / "forward.json", "forward", FORWARD, load_at_start=3.25)
+    write(tmp_path / "results" / "backlog.json", "backlog", BACKLOG, idle_share=0.5)
     write(tmp_path / "results" / "gossip.json", "gossip", GOSSIP, kernel="6.1")
     page = report_page(tmp_path)
     assert "## Machine 2" in page
-    assert "bench forward --seed 1` on machine 1." in page
+    assert "bench backlog --seed 1` on machine 1." in page
     assert "bench gossip --seed 1` on machine 2." in page
 
 

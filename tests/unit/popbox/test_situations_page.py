@@ -18,6 +18,7 @@ from tests.box.situations.runner.situation import MIX
 from tests.box.situations.runner.stage import settings_of
 
 MACHINE = {"cpu": "a processor", "cores": 2, "memory_gib": 8.0, "kernel": "6.1", "source": "abc"}
+MACHINE["release"] = "0.7.0"
 
 WITH_OWN_CLIENTS = guesses.SITUATIONS + new_clients.SITUATIONS + udp_servers.SITUATIONS
 
