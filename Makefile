@@ -366,7 +366,7 @@ release: cluster-programs
 	@mv $(STAGE)/* "$(DIST)/$(RELEASE)"
 	@ls "$(DIST)/$(RELEASE)"/*
 
-# Writes docs/measurements/builds.md. SYSTEMS=trixie tests one system.
+# Writes docs/measurements/systems.md. SYSTEMS=trixie tests one system.
 SYSTEMS ?= bookworm,trixie,testing
 ## Build the project on fresh Debian 12, 13 and testing systems (30 minutes).
 test-systems: setup

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs the commands of docs/operating.md and some of docs/troubleshooting.md in a live POP.
+"""Runs the commands of docs/operating.md and some of docs/diagnostics.md in a live POP.
 
 Each host has its own mount namespace, so that its files have the paths that the page uses.
 """
@@ -426,11 +426,12 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
 
 
 def pages() -> str:
-    """Returns operating.md, with a part of troubleshooting.md inserted after the POP's start."""
+    """Returns operating.md, with two parts of diagnostics.md inserted after the POP's start."""
     first_day, heading, later = (DOCS / "operating.md").read_text().partition("## Observe first")
-    troubles = (DOCS / "troubleshooting.md").read_text()
-    troubles = troubles.partition("## What happened to this client?")[2]
-    return first_day + troubles.partition("## What `doctor` checks")[0] + heading + later
+    commands = (DOCS / "diagnostics.md").read_text()
+    history = commands.partition("## `history`")[2].partition("The agents do not record")[0]
+    support = commands.partition("## `support`")[2].partition("## State files")[0]
+    return first_day + history + support + heading + later
 
 
 def pieces_of_code() -> list[str]:
