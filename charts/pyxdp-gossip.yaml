@@ -16,7 +16,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 ---
 # Source: pyxdp-gossip/templates/permissions.yaml
 apiVersion: v1
@@ -27,7 +27,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 ---
 # Source: pyxdp-gossip/templates/agent.yaml
 # The first agent writes a random key into this Secret, so the key is in no manifest or Helm release.
@@ -39,7 +39,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 ---
 # Source: pyxdp-gossip/templates/agent.yaml
 apiVersion: v1
@@ -50,7 +50,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 data:
   settings.toml: ""
 ---
@@ -62,7 +62,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 rules:
   - {apiGroups: [""], resources: [services], verbs: [list, watch]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
@@ -77,7 +77,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 rules:
   - {apiGroups: [""], resources: [nodes], verbs: [list, watch, patch]}
 ---
@@ -89,7 +89,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: pyxdp-gossip}
 subjects:
   - {kind: ServiceAccount, name: pyxdp-gossip, namespace: pyxdp-gossip}
@@ -102,7 +102,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: pyxdp-gossip-janitor}
 subjects:
   - {kind: ServiceAccount, name: pyxdp-gossip-janitor, namespace: pyxdp-gossip}
@@ -116,7 +116,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create, patch]}
   - {apiGroups: [""], resources: [secrets], resourceNames: [pyxdp-gossip], verbs: [list, watch, patch]}
@@ -132,7 +132,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 rules:
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [pyxdp-gossip], verbs: [get, delete]}
   - {apiGroups: [batch], resources: [jobs], resourceNames: [pyxdp-gossip-uninstall], verbs: [get]}
@@ -147,7 +147,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: pyxdp-gossip}
 subjects:
   - {kind: ServiceAccount, name: pyxdp-gossip, namespace: pyxdp-gossip}
@@ -161,7 +161,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: pyxdp-gossip-janitor}
 subjects:
   - {kind: ServiceAccount, name: pyxdp-gossip-janitor, namespace: pyxdp-gossip}
@@ -176,7 +176,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 spec:
   clusterIP: None
   ipFamilyPolicy: PreferDualStack
@@ -193,7 +193,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 spec:
   selector:
     matchLabels:
@@ -206,7 +206,7 @@ spec:
         app.kubernetes.io/component: agent
         app.kubernetes.io/instance: pyxdp-gossip
         app.kubernetes.io/name: pyxdp-gossip
-        app.kubernetes.io/version: 0.6.0
+        app.kubernetes.io/version: 0.7.0
       annotations:
         kubectl.kubernetes.io/default-container: agent
         pyxdp-gossip/settings: "e3b0c44298fc1c14"
@@ -312,7 +312,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 spec:
   selector:
     matchLabels:
@@ -324,7 +324,7 @@ spec:
         app.kubernetes.io/component: janitor
         app.kubernetes.io/name: pyxdp-gossip
         app.kubernetes.io/instance: "pyxdp-gossip"
-        app.kubernetes.io/version: "0.6.0"
+        app.kubernetes.io/version: "0.7.0"
     spec:
       serviceAccountName: pyxdp-gossip-janitor
       imagePullSecrets: []
@@ -358,7 +358,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 spec:
   matchConstraints:
     resourceRules:
@@ -403,7 +403,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
 spec:
   policyName: pyxdp-gossip
   validationActions: [Deny]
