@@ -235,9 +235,10 @@ def _distribution(name: str, seen: set[str]) -> Iterator[Path]:
     if name in seen:
         return
     seen.add(name)
-    try:
-        distribution = metadata.distribution(name)
-    except metadata.PackageNotFoundError:
+    # `make wheel` leaves an egg-info in the checkout, which does not list the installed files.
+    folders = [folder for folder in sys.path if Path(folder).resolve() != ROOT]
+    distribution = next(iter(metadata.distributions(name=name, path=folders)), None)
+    if distribution is None:
         return  # The requirement applies only to other systems or Python versions.
     for file in distribution.files or ():
         path = Path(str(distribution.locate_file(file)))
