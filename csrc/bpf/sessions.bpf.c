@@ -75,15 +75,12 @@ static __always_inline int update_mark(struct bpf_sock_ops *skops, const struct 
 				       __u16 own_host)
 {
 	struct xg_packet packet = { .family = event->family, .source_port_be = event->port_be };
-	struct xg_table_header *header = table_header(event->family);
 	struct found found = {};
 
-	if (!header)
-		return 0;
 	__builtin_memcpy(packet.source_be, event->address, 16);
 	if (event->family == 4)
 		packet.source_be[3] = packet.source_be[0];
-	found.hash = hash_with(header, &packet, event->slot);
+	found.hash = session_hash(&packet, event->slot);
 	mark_closed(found.hash);
 	if (event->kind != XG_EVENT_OPEN) {
 		record_closed_socket(found.hash, FIELD(snd_una), FIELD(snd_nxt), FIELD(rcv_nxt));
@@ -132,20 +129,23 @@ static __always_inline int is_relevant(struct bpf_sock_ops *skops)
 	return skops->op == BPF_SOCK_OPS_PASSIVE_ESTABLISHED_CB;
 }
 
-static __always_inline void report(struct bpf_sock_ops *skops)
+SEC("sockops")
+int xg_sessions(struct bpf_sock_ops *skops)
 {
 	struct xg_config *config_ = the_config();
 	struct xg_service *service;
 	struct xg_event event = {};
-	__u32 local_be[4] = {}, index;
+	__u32 local_be[4] = {};
 
+	if (!is_relevant(skops))
+		return 1;
 	if (!config_ || bpf_get_netns_cookie(skops) != config_->netns_cookie)
-		return;
+		return 1;
 	if (!local_address(skops, local_be))
-		return;
-	service = search_service(local_be, bpf_htons((__u16)skops->local_port), PROTO_TCP, &index);
+		return 1;
+	service = service_at(local_be, bpf_htons((__u16)skops->local_port), PROTO_TCP);
 	if (!service)
-		return;
+		return 1;
 	event.slot = service->slot;
 	fill_client(skops, &event);
 	if (skops->op == BPF_SOCK_OPS_PASSIVE_ESTABLISHED_CB) {
@@ -163,13 +163,6 @@ static __always_inline void report(struct bpf_sock_ops *skops)
 		emit_socket_event(skops, config_, close_kind(&event, old_state), &event);
 		record_close(skops, &event, old_state);
 	}
-}
-
-SEC("sockops")
-int xg_sessions(struct bpf_sock_ops *skops)
-{
-	if (is_relevant(skops))
-		report(skops);
 	return 1;
 }
 
