@@ -21,6 +21,7 @@ class ServerProbe:
         plane = SimpleNamespace(settings=SimpleNamespace(services=self.slots), maps=maps)
         errors = SimpleNamespace(catch=suppress)
         context = SimpleNamespace(dataplane=plane, slots=self.slots, errors=errors)
+        context.plane = plane  # Earlier releases use this name.
         self.servers = kind(context, 0, self.behind_nat)
         self._clock = count(step=3600 * NS_PER_S)
         self._polled, self._found = None, []

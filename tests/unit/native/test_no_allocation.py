@@ -22,7 +22,7 @@ MAY_ALLOCATE = {
     "xg_batch_create", "xg_datagram_reader_create", "xg_digest_begin", "xg_digests_create",
     "xg_digests_set_services", "xg_event_ring_open", "xg_session_table_create",
     "xg_session_table_create_like", "xg_session_table_begin_growth", "allocate",
-    "xg_session_table_index", "xg_xsk_loop_create",
+    "xg_session_table_copy", "xg_session_table_index", "xg_xsk_loop_create",
 }  # fmt: skip
 # The C library symbols that all other functions may use, because they do not allocate.
 HARMLESS = {
