@@ -26,7 +26,7 @@ import click
 from bench.harness import machine
 from pyxdp_gossip.popbox.interrupts import interruptible
 from tests.box.situations.catalogue.index import GROUPS, NOT_PLAYED, SITUATIONS
-from tests.box.situations.runner.page import COMBINATIONS, PAGE, lines_of, page
+from tests.box.situations.runner.page import COMBINATIONS, PAGE, lines_of, page, red_of
 from tests.box.situations.runner.plays import PlayError, run
 from tests.box.situations.runner.row import Row
 from tests.box.situations.runner.situation import Situation
@@ -90,8 +90,8 @@ class Results:
             name: NOT_YET for name in SITUATIONS if name not in earlier and name not in self.rows
         }
         failures = missing | self.failures
-        text = page(self.rows, GROUPS, failures, NOT_PLAYED, self.described, earlier)
         old = PAGE.read_text() if PAGE.exists() else ""
+        text = page(self.rows, GROUPS, failures, NOT_PLAYED, self.described, earlier, red_of(old))
         PAGE.write_text(text + "".join(old.partition(COMBINATIONS)[1:]))
 
 
@@ -128,7 +128,8 @@ def main(
     writes_page = hand_off and (update or resume or len(chosen) == len(SITUATIONS))
     earlier = lines_of(PAGE.read_text()) if update or resume else {}
     if resume:
-        chosen = [situation for situation in chosen if situation.name not in earlier]
+        done = earlier.keys() - red_of(PAGE.read_text()).keys()
+        chosen = [situation for situation in chosen if situation.name not in done]
     if not hand_off:
         for situation in [situation for situation in chosen if situation.needs_hand_off]:
             click.echo(f"{situation.name}: left out, because it needs `hand_off`")

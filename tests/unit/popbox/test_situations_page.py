@@ -73,9 +73,17 @@ def test_interrupted_run_keeps_its_rows_and_resumes_with_the_others(
     text = runner.PAGE.read_text()
     assert f"* {last}: not played yet" in text
     missing = SITUATIONS.keys() - lines_of(text).keys()
-    assert {red, last} <= missing <= set(busy)
+    assert {last} <= missing <= set(busy)
 
     monkeypatch.setattr("tests.box.situations.runner.plays.play", play_well)
+    (reason,) = (line for line in text.splitlines() if line.startswith(f"* {red}: "))
+    assert CliRunner().invoke(runner.main, ["--update", "--only", last]).exit_code == 0
+    updated = runner.PAGE.read_text()
+    assert reason in updated.splitlines()
+    assert " situations, 1 red." in updated
+    runner.PAGE.write_text(text)
+    played.clear()
+
     assert CliRunner().invoke(runner.main, ["--resume"]).exit_code == 0
     assert {red, last} <= set(played) <= set(busy)
     assert f"{len(SITUATIONS)} situations, 0 red." in runner.PAGE.read_text()

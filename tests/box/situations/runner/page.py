@@ -85,6 +85,7 @@ def page(
     not_played: Mapping[str, str],
     machine: Mapping[str, Any],
     earlier: Mapping[str, str] | None = None,
+    earlier_red: Mapping[str, str] | None = None,
 ) -> str:
     """Returns the text of the whole page.
 
@@ -95,6 +96,7 @@ def page(
         not_played: Maps each situation that a box cannot reproduce to the reason.
         machine: The result of `bench.harness.machine.describe`.
         earlier: The previous page's rows from `lines_of`, for situations not played in this run.
+        earlier_red: The previous page's reasons from `red_of`.
     """
     lines = dict(earlier or {}) | {
         situation.name: _line(rows[situation.name], situation)
@@ -103,7 +105,8 @@ def page(
         if situation.name in rows
     }
     harmed = sum(row.harmed for row in rows.values())
-    red = {name: "; ".join(row.reasons) for name, row in rows.items() if row.is_red}
+    red = {name: why for name, why in (earlier_red or {}).items() if name in (earlier or ())}
+    red |= {name: "; ".join(row.reasons) for name, row in rows.items() if row.is_red}
     return "\n".join([
         INTRODUCTION,
         f"{len(lines)} situations, {len(red)} red. Connections that only agents broke: {harmed}.",
@@ -124,9 +127,17 @@ def _machine_line(machine: Mapping[str, Any]) -> str:
 
 
 def lines_of(text: str) -> dict[str, str]:
-    """Returns a page's rows by situation name. Red rows are left out, as they must be replayed."""
-    lines = ((ROW.match(line), line) for line in text.splitlines() if RED not in line)
-    return {found[1]: line for found, line in lines if found}
+    """Returns a page's rows by situation name."""
+    return {found[1]: line for line in text.splitlines() if (found := ROW.match(line))}
+
+
+def red_of(text: str) -> dict[str, str]:
+    """Returns the reasons for a page's red rows, by situation name."""
+    return {
+        name: text.partition(f"\n* {name}: ")[2].partition("\n")[0]
+        for name, line in lines_of(text).items()
+        if RED in line
+    }
 
 
 def _table(title: str, group: Sequence[Situation], lines: Mapping[str, str]) -> Iterator[str]:
