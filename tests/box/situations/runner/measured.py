@@ -14,7 +14,7 @@ LIMIT_S: Final = 15.0
 Within this time, TCP retransmits a request six times.
 """
 LAST_WAIT_S: Final = 3.0
-"""The time that a client whose waits are not measured allows for its final response."""
+"""The time that a client on the slow link allows for its final response."""
 
 
 @dataclass(slots=True)
@@ -152,7 +152,8 @@ class UntimedClock(Clock):
     def left_s(self) -> float:
         if not self._finish.is_set():
             self.start_wait()
-        return LAST_WAIT_S - self.waited_s
+        # An upload to the slow proxy begins to move only now, and takes many round trips.
+        return (LAST_WAIT_S if self._outcome.has_slow_link else LIMIT_S) - self.waited_s
 
     def _enter(self) -> None:
         pass
