@@ -220,6 +220,8 @@ def second_is_handed_off(pop: Pop) -> Counts:
     if pop.has_agents:
         request(pop.box, 2, "drain")
         _drain_host_3(pop)
+        # Until host 2 learns of that drain, host 3 may get its own clients, and serves them.
+        wait_for(lambda: pop.box.status(2)["services"][0]["takers"] == [1], "host 2's only taker")
     second = clients.open_beside(first)
     missed = sum(connection.host != (1 if pop.has_agents else 2) for connection in second)
     counts = {"second connections stall or miss their host": Count(missed, len(second))}
