@@ -82,6 +82,7 @@ SITUATIONS: Final = (
         "Two of four hosts have an agent; the next hops change.",
         (Event(0, excuse_all_hosts), WITHDRAWN),
         late=(3, 4),
+        problems=("unowned_strays",),  # Hosts outside the POP do serve its VIP.
     ),
     Situation(
         "all agents stopped by SIGTERM",

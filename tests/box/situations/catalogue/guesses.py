@@ -175,7 +175,8 @@ SITUATIONS: Final = tuple(
         ),
         Situation(
             "client banned while a proxy is stopped",
-            "The hosts have a DNAT rule for another port, and their nftables ruleset changes.",
+            "The hosts have a DNAT rule for another port, and their nftables ruleset changes. "
+            "While only the banned client connects, `taker_failing` may appear.",
             (
                 Event(1, takers_known(1)),
                 Event(1, proxy_stops(1)),
@@ -184,6 +185,7 @@ SITUATIONS: Final = tuple(
             ),
             hosts=2,
             before=(regulars_routed, second_port_translated),
+            problems=("taker_failing",),
             needs_hand_off=True,
         ),
         Situation(
