@@ -65,6 +65,10 @@ OWN_TRAFFIC: Final = Section(
         "new connections that close at once": _load("connections"),
         "the same, compared with no XDP program": _load("connections", peer="nothing"),
         "new connections that live long enough to be announced": _load("announced connections"),
+        "the same in a POP of two": _load("announced connections", "ours-xsk-pair"),
+        "the same, with two packets after the proxy's close": _load(
+            "connections with late packets", "ours-xsk-pair"
+        ),
         "new HTTPS connections": _load("HTTPS connections"),
         "new HTTPS connections, compared with no XDP program": _load(
             "HTTPS connections", peer="nothing"
@@ -75,7 +79,7 @@ OWN_TRAFFIC: Final = Section(
     "A higher ratio is better. Each rate is what one core would reach, computed from the CPU time "
     "of client, nginx, agent and veth together. Connections that close at once are never "
     "announced, so they cost no table entry and no gossip. The agent has the file that `init` "
-    "writes. The POP has one host: [scaling.md](scaling.md) has what each further host adds.\n\n"
+    "writes. The POP has one host, or two where stated: [scaling.md](scaling.md) has more.\n\n"
     "The comparison with an empty XDP program shows this project's own cost. The one with no "
     "program adds the driver's cost of XDP, which on a veth includes a copy of each packet. The "
     "own cost is that of the XDP and sockops programs, the agent, and two tc filters. This host "
