@@ -15,6 +15,7 @@ from scapy.layers.l2 import Ether
 
 from pyxdp_gossip import ConfigError, Explanation, MemberState, Node, Session
 from pyxdp_gossip.config.gossip import IDLE_TIMEOUT_S
+from pyxdp_gossip.event_records import EventKind, session_in
 from pyxdp_gossip.forward.stats import VERDICTS
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.dataplane_fixture import own_namespaces
@@ -92,14 +93,22 @@ def test_claim_does_not_wait_for_the_agents_next_iteration(two_nodes: tuple[Node
     wait_for(lambda: {two.owner(session) for session in (QUIC4, QUIC6)} == {1}, "the claims")
 
 
+def backdate(lookup, session: Session) -> None:
+    """Makes a claim as old as the idle timeout.
+
+    Soon after a boot that time is negative, so it cannot be the time of an event record.
+    """
+    identifier = session_in(lookup._record(session, EventKind.OPEN, 0).pack())
+    lookup._claims.renew(identifier, time.monotonic_ns() - IDLE_TIMEOUT_S * 10**9)
+
+
 def test_claim_that_is_not_renewed_in_time_is_released(two_nodes: tuple[Node, Node]) -> None:
     fresh = Session.udp("203.0.113.9:51002", "198.51.100.1:443")
-    long_ago = time.monotonic_ns() - IDLE_TIMEOUT_S * 10**9
     one, two = two_nodes
     for session in (QUIC4, QUIC6, fresh):
         one.claim(session)
     wait_for(lambda: two.owner(fresh) == 1, "the claims at the other host")
-    one._call(lambda agent: agent.sessions.lookup.claim(QUIC4, long_ago))
+    one._call(lambda agent: backdate(agent.sessions.lookup, QUIC4))
     for session in (QUIC6, fresh):  # The application renews these claims.
         one.release(session)
         one.claim(session)
