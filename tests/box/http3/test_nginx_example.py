@@ -42,23 +42,27 @@ def test_nginx_example_keeps_its_client_on_the_first_host(make_box: MakeBox) -> 
     answers = box.folder / "answers"
     answers.touch()
     curl = [*udp_programs.debian_command("bin/curl"), "-sSkN", "--http3-only", "--rate", "5/s"]
+    curl += ["--write-out", "%{http_code} on connection %{conn_id}\n"]
     url = f"https://{names.VIP4}/host?[1-10000]"
     box.start_on_client(1, "curl", ["sh", "-c", 'exec "$@" > "$0"', str(answers), *curl, url])
 
-    def hosts() -> list[str]:
-        return answers.read_text().split("\n")[:-1]
+    def lines(word: str) -> list[str]:
+        return [line for line in answers.read_text().split("\n")[:-1] if line.startswith(word)]
 
     def prints(text: str, *words: str) -> bool:
         assert text in "".join(code_blocks(PAGE, "console"))
         return text in box.command(2, *words, CLIENT).stdout
 
+    # As on the page, the next hop changes after a connection's second request. About one connection
+    # in 1,000 never gets that far, with or without agents: curl 8.14.1 opens no QPACK encoder
+    # stream on it, and nginx waits for the table entries that the second request refers to.
+    wait_for(lambda: len(ids := lines("200")) > len(set(ids)), "a reused connection")
     wait_for(lambda: prints("443: host 1, confirmed by its kernel", "owner"), "the session")
     box.set_next_hops([2])
     forwarding = "host 2 began forwarding the client's packets to the owner, host 1"
     wait_for(lambda: prints(forwarding, "history"), "a forwarded packet")
-    before = len(hosts())
-    wait_for(lambda: len(hosts()) >= before + 2, "two further answers")
+    before = len(lines("host"))
+    wait_for(lambda: len(lines("host")) >= before + 2, "two further answers")
+    hosts = set(lines("host"))
     # curl silently replaces a connection that has timed out. The history then shows the cause.
-    assert set(hosts()) == {"host 1"}, box.output(2, "history", CLIENT) + box.output(
-        2, "owner", CLIENT
-    )
+    assert hosts == {"host 1"}, box.output(2, "history", CLIENT) + box.output(2, "owner", CLIENT)
