@@ -10,13 +10,14 @@ import random
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 
 from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden.world import QUIC_SESSIONS_PORT, golden_world
 from tests.kernel import golden_link
 from tests.kernel.golden_link import HANDED_OVER, ROWS, Link
 from tests.model.data_path import World, run
-from tests.model.parser import SYN, NotReadableError, parse
+from tests.model.parser import SYN, UDP, NotReadableError, parse
 from tests.mutations import ETHERNET_BYTES, fuzzed_frames
 from tests.waiting import wait_for
 
@@ -54,6 +55,23 @@ def records_an_id(world: World, frame: bytes) -> bool:
     return is_kept and ending in ("passed_own", "delivered_udp")
 
 
+def may_reopen_a_port(world: World, frame: bytes) -> bool:
+    """Returns whether the frame has a QUIC long header, and the port of another host's session.
+
+    The model does not have the rule that passes such a packet if it opens a connection.
+    """
+    if run(world, frame)[0] != "stray_forwarded":
+        return False
+    packet = parse(frame)
+    return packet.protocol == UDP and frame[packet.l4 + 8 :] >= b"\x80"
+
+
+def records_a_syn(world: World, frame: bytes) -> bool:
+    """Returns whether the program accepts a SYN, which makes the matching segments local."""
+    ending, passed = run(world, frame)
+    return ending in ("passed_syn", "passed_own", "delivered_syn") and parse(passed).is_syn
+
+
 def bursts(frames: list[bytes], verdicts: list[str]) -> Iterator[tuple[int, int]]:
     """Yields each burst's bounds.
 
@@ -73,6 +91,8 @@ def test_each_malformed_frame_gets_one_verdict_as_in_the_model(link: Link) -> No
     frames = fuzzed_frames(GOLDEN, FRAMES, random.Random(9000))
     frames = [frame for frame in frames if not records_an_id(golden_world(), frame)]
     world = replace(golden_world(), has_earlier_connections=False)
+    frames = [frame for frame in frames if not may_reopen_a_port(world, frame)]
+    frames.sort(key=partial(records_a_syn, world))  # The model keeps no such record.
     verdicts = [run(world, frame)[0] for frame in frames]
     expected = Counter(verdicts)
     assert len(expected) > len(VERDICTS) // 2, "the frames are not odd enough"
