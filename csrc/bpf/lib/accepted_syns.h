@@ -189,12 +189,13 @@ static __always_inline int matches_accepted_syn(struct xdp_md *ctx, const struct
 
 /* Returns whether a session behind NAT has lost its backend, such as a Kubernetes pod. Its
  * conntrack entry stays for days, and would swallow the strays that another host's stack answers
- * with a reset. The function is global so that the verifier checks it once. */
+ * with a reset. So would a closing entry, and the record of the session's SYN. The function is
+ * global so that the verifier checks it once. */
 __noinline int has_lost_backend(struct xdp_md *ctx, const struct xg_packet *packet)
 {
 	struct bpf_sock_tuple tuple = {};
 
-	if (!packet)
+	if (!packet || packet->protocol != XG_PROTO_TCP)
 		return 0;
 	fill_tuple(packet, &tuple);
 	return packet->family == 4 ? leads_to_gone_backend(ctx, &tuple, sizeof(tuple.ipv4)) :
@@ -304,8 +305,10 @@ static __always_inline enum xg_sock_state find_local_session(struct xdp_md *ctx,
 		sock_state = find_kernel_session(ctx, packet);
 	if (sock_state == XG_SOCK_NONE)
 		sock_state = find_hidden_session(ctx, packet, 0);
-	return sock_state == XG_SOCK_NAT && has_lost_backend(ctx, packet) ? XG_SOCK_NONE :
-									    sock_state;
+	if ((sock_state == XG_SOCK_NAT || sock_state == XG_SOCK_TRANSIENT) &&
+	    has_lost_backend(ctx, packet))
+		return XG_SOCK_NONE;
+	return sock_state;
 }
 
 #endif

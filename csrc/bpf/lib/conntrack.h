@@ -28,7 +28,8 @@
 #define XG_STATUS_SRC_NAT (1 << 4)	/* IPS_SRC_NAT */
 #define XG_STATUS_DST_NAT (1 << 5)	/* IPS_DST_NAT of linux/netfilter/nf_conntrack_common.h */
 #define XG_STATUS_SEQ_ADJUST (1 << 6)	/* IPS_SEQ_ADJUST: a synproxy rewrites the numbers. */
-/* IP_CT_TCP_FLAG_BE_LIBERAL: conntrack does not track the sequence numbers. */
+/* IP_CT_TCP_FLAG_BE_LIBERAL: conntrack accepts any sequence number. It sets this flag when it picks
+ * up a connection in mid-stream, as after `conntrack -F`, because the window scale is unknown. */
 #define XG_BE_LIBERAL 0x08
 #define XG_CT_ESTABLISHED 3		/* TCP_CONNTRACK_ESTABLISHED */
 #define XG_CT_CLOSE_WAIT 5		/* TCP_CONNTRACK_CLOSE_WAIT */
@@ -123,18 +124,20 @@ static __always_inline enum xg_sock_state check_conntrack(const struct nf_conn *
 	/* Behind a synproxy, the client's numbers match neither the socket's nor conntrack's. */
 	if ((ct->status & XG_STATUS_SEQ_ADJUST) && is_open)
 		return is_nat ? open_state : XG_SOCK_TRANSIENT;
-	/* After a reset, the entry keeps its numbers for ten seconds, for the late segments. */
-	if (!is_nat || state > XG_CT_CLOSE || (xg_is_syn(packet) && state != XG_CT_ESTABLISHED))
+	/* After a reset, only the record of the accepted SYN takes the late segments. */
+	if (!is_nat || state >= XG_CT_CLOSE || (xg_is_syn(packet) && state != XG_CT_ESTABLISHED))
 		return XG_SOCK_NONE;
 	if (!(packet->tcp_flags & XG_TCP_ACK))
 		return XG_SOCK_TRANSIENT;
 	if (window < XG_CT_WINDOW_MIN)
 		window = XG_CT_WINDOW_MIN;
 	/* A closed connection's entry stays for minutes, in which the client may reuse its port. */
-	if (!(flags & XG_BE_LIBERAL) && ((__s32)(packet->ack - (sent - window)) < 0 ||
-					 (__s32)(sent - packet->ack) < 0))
+	if ((__s32)(packet->ack - (sent - window)) >= 0 && (__s32)(sent - packet->ack) >= 0)
+		return is_open ? open_state : XG_SOCK_TRANSIENT;
+	if (!(flags & XG_BE_LIBERAL))
 		return XG_SOCK_OUT_OF_WINDOW;
-	return is_open ? open_state : XG_SOCK_TRANSIENT;
+	/* The entry's numbers may lag, so a mismatch proves nothing. */
+	return is_open ? open_state : XG_SOCK_NONE;
 }
 
 /* Returns the conntrack entry for `tuple`, or NULL. The tuple has `tuple_len` bytes and the same
@@ -183,21 +186,23 @@ static __always_inline int is_translated(struct xdp_md *ctx, struct bpf_sock_tup
 	return has_nat;
 }
 
-/* Returns whether a TCP session's conntrack entry leads to an address in `gone_backends`. */
+/* Returns whether DNAT leads a TCP session to an address in `gone_backends`. */
 static __always_inline int leads_to_gone_backend(struct xdp_md *ctx, struct bpf_sock_tuple *tuple,
 						 __u32 tuple_len)
 {
 	struct nf_conn *ct = find_conntrack_entry(ctx, tuple, tuple_len, XG_PROTO_TCP);
 	__u32 backend[4];
+	int has_nat;
 
 	if (!ct)
 		return 0;
+	has_nat = ct->status & XG_STATUS_DST_NAT;
 	backend[0] = ct->tuplehash[XG_REPLY].tuple.src.u3.all[0];
 	backend[1] = ct->tuplehash[XG_REPLY].tuple.src.u3.all[1];
 	backend[2] = ct->tuplehash[XG_REPLY].tuple.src.u3.all[2];
 	backend[3] = ct->tuplehash[XG_REPLY].tuple.src.u3.all[3];
 	bpf_ct_release(ct);
-	return bpf_map_lookup_elem(&gone_backends, backend) != NULL;
+	return has_nat && bpf_map_lookup_elem(&gone_backends, backend);
 }
 
 /* Returns whether the byte `seq` is beyond the proxy's receive window, or that cannot be read.

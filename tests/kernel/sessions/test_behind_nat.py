@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import socket
+import struct
 import termios
 import threading
 from collections.abc import Callable, Iterator
@@ -200,6 +201,51 @@ def test_session_whose_backend_is_gone_takes_no_strays_but_still_gets_the_router
         host.plane.maps.set_gone_backends([])
         end = numbers(connection)
         assert host.view(segment(4, port, "A", end.write_seq, end.rcv_nxt)) is KernelView.FULL
+
+
+def end_connection(connection: socket.socket, ending: str) -> Callable[..., bytes]:
+    """Ends a connection, and returns a function that builds segments relative to its numbers."""
+    last, port = numbers(connection), connection.getsockname()[1]
+    if ending == "reset":
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    else:
+        connection.shutdown(socket.SHUT_WR)
+        assert connection.recv(1) == b""
+    connection.close()
+    return lambda ahead=0: segment(4, port, "A", last.write_seq + ahead, last.rcv_nxt + ahead)
+
+
+@pytest.mark.parametrize("is_picked_up", [False, True], ids=["handshake", "picked up"])
+@pytest.mark.parametrize("ending", ["reset", "FIN"])
+def test_closed_conntrack_entry_takes_no_segment_of_the_ports_next_connection(
+    published: tuple[HostUnderTest, Namespace], ending: str, is_picked_up: bool
+) -> None:
+    host, outside = published
+    with outside.run(socket.create_connection, (str(VIPS[4]), PORT), WAIT_TIMEOUT_S) as connection:
+        assert send_request(connection) == ANSWER
+        if is_picked_up:
+            host.namespace.run(flush_conntrack)
+            assert send_request(connection) == ANSWER
+        port = connection.getsockname()[1]
+        late = end_connection(connection, ending)
+    assert host.view(late()) is KernelView.TRANSIENT
+    host.put(CLIENTS[4], port, TCP_SLOTS[4], Entry(PEER))
+    assert host.run(late(1 << 30)).ending == "stray_forwarded"
+    assert host.view(late(1 << 30)) in (KernelView.ABSENT, KernelView.UNCONFIRMED)
+
+
+@pytest.mark.parametrize("ending", ["reset", "FIN"])
+def test_closed_session_whose_backend_is_gone_takes_no_strays(
+    published: tuple[HostUnderTest, Namespace], ending: str
+) -> None:
+    """The client may have missed the backend's last segment, and would wait for its timeout."""
+    host, outside = published
+    with outside.run(socket.create_connection, (str(VIPS[4]), PORT), WAIT_TIMEOUT_S) as connection:
+        assert send_request(connection) == ANSWER
+        late = end_connection(connection, ending)
+    assert host.view(late()) is KernelView.TRANSIENT
+    host.plane.maps.set_gone_backends([ip_address(CONTAINER)])
+    assert host.view(late()) is KernelView.ABSENT
 
 
 @pytest.mark.parametrize(
