@@ -157,7 +157,11 @@ static inline enum xg_verdict xg_receive_portless(const struct xg_forwarder *for
 	const struct xg_service *service;
 
 	if (inner->fragment == XG_FRAGMENT_LATER)
-		return xg_traced(forwarder, XG_STEP_inner_fragment, XG_COUNT_fragment_refused);
+		return xg_forward_vip_of(forwarder, inner) ?
+			       xg_traced(forwarder, XG_STEP_inner_fragment,
+					 XG_COUNT_fragment_refused) :
+			       xg_traced(forwarder, XG_STEP_inner_no_service,
+					 XG_COUNT_tunnel_no_service);
 	if (!xg_receive_icmp_error(frame, inner))
 		return xg_traced(forwarder, XG_STEP_inner_unread, XG_COUNT_tunnel_malformed);
 	service = xg_forward_service_of(forwarder, inner);

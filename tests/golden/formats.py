@@ -296,6 +296,8 @@ def refused_rows(flavour: Flavour) -> Iterator[Golden]:
         yield row(name, tunnelled(flavour, syn, **change), verdict)
     other = IP(src=str(CLIENTS[4]), dst="198.51.100.2") / TCP(flags="S", dport=443)
     yield row("no service inside", tunnelled(flavour, other), "tunnel_no_service")
+    later = IP(src="10.244.0.1", dst="10.244.0.2", frag=185, proto=17) / Raw(bytes(40))
+    yield row("a later fragment of an overlay", tunnelled(flavour, later), "tunnel_no_service")
     yield from _truncated_rows(flavour)
 
 

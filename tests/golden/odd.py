@@ -394,6 +394,8 @@ def inner_fragment_rows() -> Iterator[Golden]:
             ("relayed", tunnelled(later, mark=RELAY_MARK)),
         ):
             yield row(f"{name} later fragment, {how}", frame, "fragment_refused")
+        later = later_header(family, 17, other=True) / Raw(bytes(40))
+        yield row(f"{name} later fragment to no VIP", tunnelled(later), "tunnel_no_service")
         first = first_header(family, 17, number=903) / udp(State.OWN) / Raw(bytes(40))
         yield row(f"{name} first fragment of UDP", tunnelled(first), "delivered_udp",
                   output=decapsulated(first))  # fmt: skip

@@ -264,6 +264,8 @@ def classify_unparsed(
     if header is None:
         return "tunnel_malformed", None
     if header.fragment == "later":
+        if not is_vip(world, header.packet.destination):
+            return "tunnel_no_service", None
         first = world.fragments.get(header.key) if world.fragments is not None else None
         if first is None or first.route is not None:
             return "fragment_refused", None

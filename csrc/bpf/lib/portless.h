@@ -125,14 +125,16 @@ __noinline enum xg_verdict handle_portless(struct xdp_md *ctx, struct xg_packet 
 	return handle_icmp_error(ctx, cfg, packet, service->slot);
 }
 
-/* Classifies a packet without ports that another host sent here. It is delivered or dropped, but
- * never forwarded. */
+/* Classifies a packet without ports that another host sent here. It is never forwarded. */
 static __always_inline enum xg_verdict classify_inner_portless(struct xdp_md *ctx, int is_search,
 							       struct xg_packet *inner)
 {
 	struct first_fragment *first;
 
 	if (inner->fragment == XG_FRAGMENT_LATER) {
+		/* The hosts may have their own VXLAN or IP-in-IP network, with the same headers. */
+		if (!is_vip(inner))
+			return XG_COUNT_tunnel_no_service;
 		first = first_fragment_of(inner);
 		return first && first->template_index == XG_NO_TEMPLATE ?
 			       XG_COUNT_delivered_fragment : XG_COUNT_fragment_refused;

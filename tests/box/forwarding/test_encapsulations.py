@@ -1,14 +1,19 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests that connections survive in each tunnel format, over an IPv4 or IPv6 underlay."""
 
+import socket
+
 import pytest
 
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import Settings
 from pyxdp_gossip.popbox.crowd import Crowd
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.kept import KeepPop
 from tests.box.pop import assert_nothing_broke, change_hops, nothing_misdelivered
 from tests.box.table_truth import wait_tables_match
 from tests.box.traffic import Connection, session_of
+from tests.waiting import WAIT_TIMEOUT_S
 
 pytestmark = pytest.mark.slow
 
@@ -58,3 +63,24 @@ def test_connections_of_both_families_survive_in_each_tunnel_format(
         for connection in made:
             connection.close()
     assert {name: pop.count_all(name) for name in REFUSED} == refused
+
+
+def test_fragments_of_the_hosts_own_vxlan_network_arrive(make_box) -> None:
+    box = make_box(hosts=2)
+    for host, other in ((1, 2), (2, 1)):
+        box.shell(
+            host,
+            f"""ip link add overlay up mtu 1450 type vxlan id 4096 dstport 4789 \\
+                remote {names.host_address(other).ipv4}
+            ip addr add 10.244.0.{host}/24 dev overlay""",
+        )
+    box.start_agents(settings=settings("vxlan", 4, "xdp"))
+    with inside(box.host_namespace(1)):
+        sender = socket.socket(type=socket.SOCK_DGRAM)
+    with inside(box.host_namespace(2)):
+        receiver = socket.socket(type=socket.SOCK_DGRAM)
+    with sender, receiver:
+        receiver.bind(("10.244.0.2", 0))
+        receiver.settimeout(WAIT_TIMEOUT_S)
+        sender.sendto(bytes(3000), receiver.getsockname())
+        assert receiver.recv(4000) == bytes(3000)
