@@ -60,7 +60,6 @@ static __always_inline void count_reset(const struct net *net, const struct endp
 	struct xg_config *cfg = the_config();
 	struct xg_outcomes *counts;
 	struct xg_service *service;
-	__u64 *refused_at;
 	__u32 slot;
 
 	if (!cfg || !net || BPF_CORE_READ(net, net_cookie) != cfg->netns_cookie)
@@ -72,9 +71,8 @@ static __always_inline void count_reset(const struct net *net, const struct endp
 	counts = bpf_map_lookup_elem(&outcomes, &slot);
 	if (counts)
 		__sync_fetch_and_add(by_agent ? &counts->agent_resets : &counts->resets, 1);
-	refused_at = vip->is_refusal ? bpf_map_lookup_elem(&refusals, &slot) : NULL;
-	if (refused_at)
-		*refused_at = monotonic_ns();
+	if (vip->is_refusal)
+		record_refusal(slot);
 }
 
 static __always_inline int is_from_here(const struct sk_buff *skb)

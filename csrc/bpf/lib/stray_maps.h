@@ -57,8 +57,9 @@ struct {
 	__type(value, struct xg_outcomes);
 } outcomes SEC(".maps");
 
-/* When the kernel last answered a client's SYN with a reset, for each service (CLOCK_MONOTONIC).
- * Other resets show nothing about the server, because late segments of served clients get them. */
+/* When a client's SYN was last refused, for each service (CLOCK_MONOTONIC): the kernel answered it
+ * with a reset, or it was handed off for lack of a listener. Other resets show nothing about the
+ * server, because late segments of served clients get them. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
@@ -66,6 +67,14 @@ struct {
 	__type(key, __u32);
 	__type(value, __u64);
 } refusals SEC(".maps");
+
+static __always_inline void record_refusal(__u32 slot)
+{
+	__u64 *refused_at = bpf_map_lookup_elem(&refusals, &slot);
+
+	if (refused_at)
+		*refused_at = monotonic_ns();
+}
 
 /* Increments a field of a service's struct xg_outcomes. */
 #define COUNT_OUTCOME(slot, field)                                                      \

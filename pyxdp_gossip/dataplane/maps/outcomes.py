@@ -73,7 +73,7 @@ class OutcomeCounter:
         return self._counts[FIELDS * slot + RESETS]
 
     def refused_at(self, slot: int) -> int:
-        """Returns when the kernel last reset a client's SYN, in ns of CLOCK_MONOTONIC, or 0."""
+        """Returns when a client's SYN last found no listener, in ns of CLOCK_MONOTONIC, or 0."""
         return self._refused_at[slot]
 
     def count_agent_reset(self, slot: int) -> None:

@@ -88,3 +88,21 @@ def test_served_client_ends_no_listener_and_a_dead_port_is_reported(make_box, ch
             1, service=[*service[:-1], nat.SERVICE | {"port": [n for n in ports if n >= port]}]
         )
         wait_for(lambda port=port: port in dead_ports(box), f"port {port}", poll_s=0.2)
+
+
+def test_hand_off_reports_a_proxy_that_has_listened_only_for_a_moment(make_box):
+    pop = InitPop(box := make_box(hosts=2))
+    pop.start_agents()
+    pop.wait_all_offer()
+    box.stop_proxy(1)
+    pop.wait_problem(1, "no_listener")
+    agent = box.agent(1).process
+    agent.send(signal.SIGSTOP)  # No poll sees the listener.
+    box.start_proxy(1)
+    assert nat.is_accepted(box, 1, names.VIP_PORT)
+    box.stop_proxy(1)
+    agent.send(signal.SIGCONT)
+    wait_for(lambda: not dead_ports(box), "the accepted connection's effect", poll_s=0.2)
+    pop.wait_takers(1, [2])
+    assert nat.is_accepted(box, 1, names.VIP_PORT)
+    wait_for(lambda: dead_ports(box), "the report", poll_s=0.2)
