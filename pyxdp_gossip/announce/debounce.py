@@ -22,7 +22,7 @@ or listed as one of those.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -53,22 +53,28 @@ class Debouncer:
         """Whether a fault is hidden. The caller should then observe often, to notice its end."""
         return bool(self._pending)
 
-    def lasting(self, observed: Facts, before: Decision, now: int, observed_at: int) -> Facts:
+    def lasting(
+        self,
+        observed: Facts,
+        before: Decision,
+        now: int,
+        observed_at: Callable[[int | None], int],
+    ) -> Facts:
         """Returns the facts without the faults that may still be short.
 
         Args:
             before: The previous decision, which shows what there is to withdraw.
-            observed_at: When the oldest part of `observed` was last known to be true. A fault does
-                not grow older while the kernel is not read.
+            observed_at: Returns when the facts about a service's slot were last read, or with None
+                the other facts. A fault does not grow older while the kernel is not read.
         """
         if observed == self._observed and not self._pending:
             return observed
         is_starting = self._observed is None or not self._observed.is_synced
         self._observed = observed
         lasting, pending = set(), {}
-        for fault, counts_at_once in self._faults(observed, before):
+        for fault, slot, counts_at_once in self._faults(observed, before):
             since = self._pending.get(fault, now)
-            has_lasted = fault in self._lasting or observed_at - since >= LOST_AFTER_NS
+            has_lasted = fault in self._lasting or observed_at(slot) - since >= LOST_AFTER_NS
             if has_lasted or counts_at_once or is_starting:
                 lasting.add(fault)
             else:
@@ -77,17 +83,19 @@ class Debouncer:
         self._were_down = {_refusal(service) for service in observed.services if service.is_down}
         return self._without_pending(observed) if pending else observed
 
-    def _faults(self, facts: Facts, before: Decision) -> Iterator[tuple[Hashable, bool]]:
-        """Yields each fault, and whether it needs no time to count."""
+    def _faults(
+        self, facts: Facts, before: Decision
+    ) -> Iterator[tuple[Hashable, int | None, bool]]:
+        """Yields each fault, its service's slot, and whether it needs no time to count."""
         if facts.missing:
-            yield HOST_LACKS, not before.ready_file
+            yield HOST_LACKS, None, not before.ready_file
         for service in facts.services:
             is_withdrawn = before.routes.get(service.vip, Route()).metric is None
             if service.lacks_vip:
-                yield service.vip, is_withdrawn
+                yield service.vip, None, is_withdrawn
             if not service.accepts:
                 goes_down = service.is_down and _refusal(service) not in self._were_down
-                yield _refusal(service), is_withdrawn or goes_down
+                yield _refusal(service), service.slot, is_withdrawn or goes_down
 
     def _without_pending(self, facts: Facts) -> Facts:
         hidden = self._pending
