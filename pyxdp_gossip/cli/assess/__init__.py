@@ -3,5 +3,5 @@
 
 command.py   implements `assess`, and is the entry point
 capture.py   attaches the BPF programs that report broken connections
-bursts.py    groups the broken connections into bursts, one for each ECMP change
+bursts.py    counts the broken connections, and finds the bursts that ECMP changes cause
 """

@@ -85,6 +85,14 @@ def test_assess_wildcard_counts_at_all_local_addresses(
     assert (done.exit_code, json.loads(done.stdout)["others"], done.stderr) == (0, 1, "")
 
 
+def test_assess_warns_if_it_ends_before_it_counts_quic(
+    pair: Pair, family: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    done = assess_one_reset(pair, family, monkeypatch, f"[::]:{PORT}", "udp [::]:443")
+    assert (done.exit_code, json.loads(done.stdout)["total"]) == (0, 1)
+    assert done.stderr.startswith("QUIC was not counted")
+
+
 def test_assess_warns_only_about_a_vip_that_is_not_local(
     pair: Pair, family: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

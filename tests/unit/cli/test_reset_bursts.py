@@ -4,29 +4,28 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Hashable, Iterable
+from collections.abc import Iterable
 
 import pytest
 
-from pyxdp_gossip.cli.assess.bursts import Assessment
+from pyxdp_gossip.cli.assess.bursts import Assessment, ResetBurst
+from pyxdp_gossip.cli.assess.command import summary
 from pyxdp_gossip.units import NS_PER_S
 
 
-def assess(resets: Iterable[tuple[Hashable, float]], seconds: float) -> Assessment:
-    """Returns the assessment of a run, whose resets are given as (connection, time in seconds)."""
+def assess(resets: Iterable[tuple[object, float]], seconds: float) -> tuple[int, list[ResetBurst]]:
+    """Returns the count and the changes of a run, whose resets are (connection, time in s)."""
     assessment = Assessment(0)
     for connection, at in resets:
-        assessment.advance(int(at * NS_PER_S))
         assessment.add(connection, int(at * NS_PER_S))
-    assessment.finish(int(seconds * NS_PER_S))
-    return assessment
+    return assessment.total, assessment.changes(int(seconds * NS_PER_S))
 
 
 def sizes(times: list[float], seconds: float) -> list[int]:
     """Returns the size of each change, if another connection is reset at each of these times."""
-    found = assess(enumerate(sorted(times)), seconds)
-    assert found.at_changes + found.others == len(times)
-    return [change.connections for change in found.changes]
+    total, changes = assess(enumerate(sorted(times)), seconds)
+    assert total == len(times)
+    return [change.connections for change in changes]
 
 
 def stale_clients(rate: float, begin: float, end: float, seed: int = 1) -> list[float]:
@@ -39,22 +38,31 @@ def change(connections: int, at: float, seconds: float) -> list[float]:
 
 
 def test_burst_of_resets_counts_as_an_ecmp_change_but_a_few_do_not() -> None:
-    assert sizes([1, 1.1, 2.9, 15, 16, 20, *change(50, 30, 0.5)], 31) == [3, 50]
+    assert sizes([1, 1.1, 2.9, *change(50, 30, 0.5)], 31) == [3, 50]
+    assert sizes([15, 16, 20, *change(50, 30, 0.5)], 31) == [50]
 
 
 def test_repeated_reset_counts_once_until_the_port_may_be_reused() -> None:
     found = assess([("a", 1), ("a", 1.2), ("a", 100), ("a", 300)], 300)
-    assert (found.changes, found.others) == ([], 2)
+    assert found == (2, [])
 
 
-def test_burst_is_reported_after_a_silence() -> None:
-    assessment = Assessment(0)
-    for connection in "abc":
-        assessment.add(connection, NS_PER_S)
-    assessment.advance(2 * NS_PER_S)
-    assert assessment.changes == []
-    assessment.advance(12 * NS_PER_S)
-    assert assessment.at_changes == 3
+@pytest.mark.parametrize(("quiet_s", "hosts"), [(0, 2), (10, 2), (10, 4), (700, 5)])
+def test_rolling_restart_is_no_background(quiet_s: int, hosts: int) -> None:
+    times = [at for host in range(hosts) for at in change(200, quiet_s + 23 * host, 20)]
+    assert sizes(times, quiet_s + 23 * hosts + 12) == [200] * hosts
+
+
+def test_summary_begins_with_the_count_and_admits_an_unknown_cause() -> None:
+    first, last = summary(*assess(enumerate(change(6000, 0, 600)), 600), 600)
+    assert first == "10 m: 6,000 connections arrived without a socket on this host"
+    assert last.startswith("The cause is unknown for 6,000 connections: changes of next hops")
+
+
+def test_summary_lists_the_changes_after_the_count() -> None:
+    first, last = summary(*assess(enumerate(change(17, 5, 0.4)), 20), 20)
+    assert first.startswith("20 s: 17 connections arrived")
+    assert last.endswith("  17 connections within 1 s, probably after a change of next hops")
 
 
 @pytest.mark.parametrize(
