@@ -106,6 +106,19 @@ def test_init_separates_udp_servers_from_log_sockets(lone_agent: AgentHost) -> N
     assert "left out: 12345, 45678." in output
 
 
+def test_init_leaves_out_and_names_the_sockets_of_a_relay(lone_agent: AgentHost) -> None:
+    space = lone_agent.namespace
+    space.ip("addr replace 198.51.100.1/32 dev lo")
+    space.run(Path("/proc/sys/net/ipv4/ip_local_reserved_ports").write_text, "45000")
+    with ExitStack() as stack:
+        for port in 3478, 40000, 45000, 51820, 65000:
+            stack.enter_context(space.run(udp_socket, "198.51.100.1", port))
+        status, output = init(lone_agent)
+    assert (status, "left out: 40000, 65000." in output) == (0, True), output
+    services = Config.load(lone_agent.folder / "etc" / "pop.toml").services
+    assert {service.port for service in services} == {3478, 45000, 51820}
+
+
 def test_agent_runs_on_two_unnumbered_uplinks_with_the_file_of_init(
     lone_agent: AgentHost, netns: Callable[[str], Namespace]
 ) -> None:

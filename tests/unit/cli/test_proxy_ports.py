@@ -61,3 +61,26 @@ def test_udp_port_in_the_local_range_is_a_guess(
     listeners = {("tcp", ANY, 80): [PROXY], ("tcp", ANY, 81): [NGINX], ("udp", ANY, port): holders}
     assert guess_udp_servers(listeners, range(1024, 65536)) == {port: is_server}
     assert guess_udp_servers(listeners, range(50000, 65536)) == {}
+
+
+DEFAULT_RANGE, WIDE_RANGE = range(32768, 61000), range(1024, 65536)
+
+
+@pytest.mark.parametrize(
+    ("ports", "ephemeral", "guesses"),
+    [
+        pytest.param([3478, 40000], DEFAULT_RANGE, {40000: False}, id="relay with one call"),
+        pytest.param([3478, 65000], DEFAULT_RANGE, {65000: False}, id="relay with its own range"),
+        pytest.param([9000, 40000], WIDE_RANGE, {9000: False, 40000: False}, id="wide range"),
+        pytest.param([9000, 40000], DEFAULT_RANGE, {40000: False}, id="relay on its own port"),
+        pytest.param([443, 51820], DEFAULT_RANGE, {}, id="well-known ports"),
+        pytest.param([40000], DEFAULT_RANGE, {40000: True}, id="server on a high port"),
+        pytest.param([9000, 9001], WIDE_RANGE, {9000: True, 9001: True}, id="server on low ports"),
+    ],
+)
+def test_udp_port_on_a_vip_may_be_a_relays(
+    ports: list[int], ephemeral: range, guesses: dict[int, bool]
+) -> None:
+    listeners = {("udp", VIP, port): [PROXY] for port in ports}
+    listeners |= {("tcp", VIP, 3478): [PROXY], ("udp", VIP, 53): [NGINX]}
+    assert guess_udp_servers(listeners, ephemeral) == guesses
