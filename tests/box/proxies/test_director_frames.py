@@ -2,12 +2,16 @@
 """Tests examples/director.py with crafted frames on a veth. A backend's id ends its MAC address."""
 
 import mmap
+import os
 import re
+import runpy
 import signal
 import sys
+from argparse import Namespace
+from array import array
 from collections import Counter
 from contextlib import ExitStack, contextmanager
-from itertools import islice
+from itertools import count, islice
 from pathlib import Path
 from subprocess import PIPE, STDOUT, Popen
 
@@ -63,14 +67,15 @@ class Wire(ExitStack):
         """Sends frames, and returns the backend that each reaches."""
         found = []
         for at in range(0, len(frames), CHUNK):
-            count = self.near[at // CHUNK % len(self.near)].send(frames[at : at + CHUNK])
-            found += [packet[5] for packet in islice(self.near.packets(WAIT_TIMEOUT_S), count)]
+            sent = self.near[at // CHUNK % len(self.near)].send(frames[at : at + CHUNK])
+            found += [packet[5] for packet in islice(self.near.packets(WAIT_TIMEOUT_S), sent)]
         assert len(found) == len(frames)
         return found
 
     @contextmanager
     def paused(self):
         self.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)
         yield
         self.process.send_signal(signal.SIGCONT)
 
@@ -132,30 +137,58 @@ def test_flood_leaves_half_of_the_table_to_real_connections(tmp_path, flags, sto
         assert all(key(4, number) in wire.table for number in range(50))
 
 
+@contextmanager
+def stepped_director(folder):
+    """Yields the near socket, a director's `Upkeep`, and a function that forwards one burst."""
+    example = runpy.run_path(str(ROOT / "examples/director.py"))
+    (folder / "backends.txt").write_text("2 10.8.1.2 02:00:00:00:00:02\n")
+    options = Namespace(interface=FAR, source="10.8.0.1", backends=folder / "backends.txt")
+    places = memoryview(array("Q", bytes(16 * example["BURST"])))
+
+    def step():
+        left = director.forwarder.run(far, places, timeout_s=0.1)
+        director.forward_remaining(far, places[: 2 * left])
+
+    with ExitStack() as stack:
+        pair = make_pair(stack.enter_context(own_namespaces()), 1)
+        near = stack.enter_context(pair.near.run(xg.XskSockets.open, NEAR))
+        far = stack.enter_context(pair.far.run(lambda: xg.XskSockets.open(FAR, frames=4096)))
+        table = stack.enter_context(xg.SessionTable(4, sessions=100_000))
+        backends = pair.far.run(example["Backends"], options)
+        director = example["Director"](SERVICES[0], table, 90_000, backends)
+        yield near, example["Upkeep"](director, 300), step
+
+
 @pytest.mark.parametrize("flags", [SYN, ACK, RST])
-def test_director_with_a_backlog_sheds_the_flood_and_nothing_else(tmp_path, flags):
-    """The pause lets a backlog grow, whatever the machine's speed is."""
-    known = [ack(4, number, payload=b"known") for number in range(100)]
-    other_kind = ack(4, 999, ACK if flags == SYN else SYN, payload=b"other")
-    with Wire(tmp_path, [2], frames=32768) as wire:
-        wire.backends_of(known)
-        with wire.paused():
-            for number, frame in enumerate(known, 10):
-                wire.near.send([*(ack(4, 150 * number + n, flags) for n in range(150)), frame])
-            wire.near.send(other_kind)
-        arrived = Counter()
-        for packet in wire.near.packets(WAIT_TIMEOUT_S):
-            payload = bytes(packet[-5:])
-            arrived[payload if payload.isalpha() else "flood"] += 1
-            if payload == b"other":
-                break
-        assert arrived[b"known"] == len(known)
-        assert 8000 < arrived["flood"] < 9000
-        assert re.fullmatch(r"overloaded: shed \d+ packets .*\n", wire.process.stdout.readline())
+def test_director_sheds_a_sustained_flood_and_nothing_else(tmp_path, monkeypatch, capsys, flags):
+    """Twice as many packets arrive as the director assigns, whatever the machine's speed is."""
+    monkeypatch.syspath_prepend(ROOT / "examples")
+    known = ack(4, 0, payload=b"known")
+    flood = (ack(4, number, flags) for number in count(1000))
+    arrived, rounds = Counter(), 50
+    with stepped_director(tmp_path) as (near, upkeep, step):
+
+        def forward(frames):
+            near.send(frames)
+            step()
+            payloads = [bytes(packet[-5:]) for packet in near.packets(0)]
+            arrived.update(payload if payload.isalpha() else "flood" for payload in payloads)
+            return len(payloads)
+
+        forwarded = forward([known])
+        for number in range(1, rounds + 1):
+            other_kind = ack(4, number, ACK if flags == SYN else SYN, payload=b"other")
+            forwarded = forward([*islice(flood, 100 + 2 * forwarded), known, other_kind])
+        for _ in range(10):  # These steps empty the ring.
+            forward([])
+        upkeep.run()
+    assert (arrived[b"known"], arrived[b"other"]) == (1 + rounds, rounds)
+    assert arrived["flood"] > 2000
+    assert re.fullmatch(r"overloaded: shed \d+ packets .*\n", capsys.readouterr().err)
 
 
 def test_director_sheds_nothing_of_a_burst_that_its_ring_holds(tmp_path):
-    with Wire(tmp_path, [2], frames=32768) as wire:
-        with wire.paused():
-            wire.near.send([syn(4, number) for number in range(6000)])
-        assert sum(1 for _ in islice(wire.near.packets(WAIT_TIMEOUT_S), 6000)) == 6000
+    with Wire(tmp_path, [2], queues=16, frames=4096) as wire:
+        with wire.paused():  # With 16 queues, a ring of the director holds 2,048 frames.
+            wire.near[0].send([syn(4, number) for number in range(2048)])
+        assert sum(1 for _ in islice(wire.near.packets(WAIT_TIMEOUT_S), 2048)) == 2048
