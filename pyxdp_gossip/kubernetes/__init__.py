@@ -5,6 +5,7 @@ The agent itself knows nothing about Kubernetes. A controller thread writes the 
 that an operator would write: the configuration, the members file and the key file. It then reloads
 the agent. The files are on the node, so an agent can restart while the API server is down.
 
+* `models` declares the fields of API objects that are read.
 * `mirror` keeps a local copy of some API objects.
 * `desired` turns Services and EndpointSlices into services, members and backends. It does no I/O.
 * `files` writes the three files.

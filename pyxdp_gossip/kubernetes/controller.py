@@ -13,15 +13,12 @@ from typing import Any, Final, Protocol, Self
 
 from lightkube import AsyncClient
 from lightkube.operators import in_
-from lightkube.resources import core_v1
-from lightkube.resources.core_v1 import Node, Secret
-from lightkube.resources.discovery_v1 import EndpointSlice
 
 from pyxdp_gossip.api.status import (
     Status,
 )
 from pyxdp_gossip.errors import ConfigError, GossipError, abbreviate_list
-from pyxdp_gossip.kubernetes import desired, labels, removal, secret
+from pyxdp_gossip.kubernetes import desired, labels, models, removal, secret
 from pyxdp_gossip.kubernetes.files import AgentFiles
 from pyxdp_gossip.kubernetes.mirror import (
     API_ERRORS,
@@ -33,6 +30,7 @@ from pyxdp_gossip.kubernetes.mirror import (
     retry_after_s,
     status_of,
 )
+from pyxdp_gossip.kubernetes.models import EndpointSlice, Node, Secret
 from pyxdp_gossip.kubernetes.reports import Pod, ReportWriter
 from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.problems import SERVICE_SKIPPED, UNKNOWN_DATA_PLANE
@@ -103,7 +101,7 @@ class Controller:
         self._reports = ReportWriter(client, pod)
         self._changed, self._pods_changed = asyncio.Event(), asyncio.Event()
         changed, of_agents = self._changed.set, {desired.SERVICE_NAME: NAME}
-        self._services = Mirror(client, core_v1.Service, changed, log, namespace="*")
+        self._services = Mirror(client, models.Service, changed, log, namespace="*")
         self._slices = Mirror(client, EndpointSlice, changed, log, labels=of_agents)
         self._secret = Mirror(client, Secret, changed, log, fields={"metadata.name": NAME})
         self._node = Mirror(client, Node, lambda: None, log, fields={"metadata.name": pod.node})
@@ -280,6 +278,8 @@ class Controller:
             backends.gone_of(self._files.backends),
             backends.unserved_on(self._pod.node),
         )
+        if self._pods and self._pods.unreadable:
+            gone = []  # Any of these pods may be alive, and listed in an unreadable slice.
         self._backends = backends
         await asyncio.to_thread(self.agent.set_backends, gone=gone, unserved=unserved)
         self._files.write_backends([*gone, *sorted(backends.addresses, key=int)])
@@ -325,6 +325,9 @@ class Controller:
             else []
         )
         problems += [text for step, text in self._problems.items() if step != "_update_lease"]
+        mirrors = (self._services, self._slices, self._pods, self._secret, self._node)
+        if unreadable := [text for each in mirrors if each for text in each.unreadable.values()]:
+            problems.append(abbreviate_list(unreadable, 1))
         if skipped := [selected for selected in self._selected if selected.obstacle]:
             text = SERVICE_SKIPPED.describe(name=skipped[0], reason=skipped[0].obstacle).text
             if skipped[1:]:

@@ -9,10 +9,9 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import Any, Final
 
-from lightkube.resources import core_v1
-from lightkube.resources.discovery_v1 import EndpointSlice
-
 from pyxdp_gossip.config.service import SERVICES_MAX
+from pyxdp_gossip.kubernetes import models
+from pyxdp_gossip.kubernetes.models import EndpointSlice
 from pyxdp_gossip.session import Address, Protocol, Service, format_endpoint
 
 KEEP: Final = "pyxdp-gossip/keep"
@@ -43,7 +42,7 @@ class Selected:
         return f"{self.namespace}/{self.name}"
 
 
-def select(objects: Iterable[core_v1.Service], node: Address, *, keep_all: bool) -> list[Selected]:
+def select(objects: Iterable[models.Service], node: Address, *, keep_all: bool) -> list[Selected]:
     """Returns the selected Services.
 
     Args:
@@ -52,8 +51,9 @@ def select(objects: Iterable[core_v1.Service], node: Address, *, keep_all: bool)
     """
     found = []
     for resource in objects:
-        if resource.spec is None or (metadata := resource.metadata) is None:
+        if resource.spec is None:
             continue
+        metadata = resource.metadata
         default = "true" if keep_all and resource.spec.type == "LoadBalancer" else "false"
         keep = (metadata.annotations or {}).get(KEEP, default).strip().lower()
         if keep == "false":
@@ -62,16 +62,14 @@ def select(objects: Iterable[core_v1.Service], node: Address, *, keep_all: bool)
         if resource.spec.healthCheckNodePort:
             check = f"http://{format_endpoint(node, resource.spec.healthCheckNodePort)}/healthz"
         vips = set(_unicast(_external_addresses(resource)))
-        ports = [
-            port for port in resource.spec.ports or () if (port.protocol or "TCP") in PROTOCOLS
-        ]
+        ports = [port for port in resource.spec.ports or () if port.protocol in PROTOCOLS]
         obstacle = _obstacle(resource, keep, len(vips) * len(ports))
         services = frozenset(
-            Service(vip, port.port, PROTOCOLS[port.protocol or "TCP"], check=check)
+            Service(vip, port.port, PROTOCOLS[port.protocol], check=check)
             for vip in (() if obstacle else vips)
             for port in ports
         )
-        names = metadata.namespace or "", metadata.name or "", metadata.uid or ""
+        names = metadata.namespace, metadata.name, metadata.uid
         found.append(
             Selected(*names, services, resource.spec.externalTrafficPolicy == "Local", obstacle)
         )
@@ -91,12 +89,12 @@ def _obstacle(service: Any, keep: str, count: int) -> str:
     return ""
 
 
-def _ingress(service: core_v1.Service) -> list[Any]:
+def _ingress(service: models.Service) -> list[Any]:
     balancer = service.status and service.status.loadBalancer
     return (balancer and balancer.ingress) or []
 
 
-def _external_addresses(service: core_v1.Service) -> Iterator[str]:
+def _external_addresses(service: models.Service) -> Iterator[str]:
     yield from (service.spec and service.spec.externalIPs) or ()
     for ingress in _ingress(service):
         # With the ipMode "Proxy", the load balancer sends packets to the node's address instead of

@@ -9,10 +9,6 @@ import time
 from typing import Any, Final
 
 from lightkube import ApiError, AsyncClient
-from lightkube.resources.apps_v1 import DaemonSet
-from lightkube.resources.batch_v1 import Job
-from lightkube.resources.coordination_v1 import Lease
-from lightkube.resources.core_v1 import Node
 from lightkube.types import CascadeType, PatchType
 
 from pyxdp_gossip.kubernetes import labels
@@ -21,12 +17,13 @@ from pyxdp_gossip.kubernetes.mirror import (
     CONFLICT,
     NAME,
     NOT_FOUND,
-    PAGE,
     Mirror,
     describe,
+    list_objects,
     retry_after_s,
     status_of,
 )
+from pyxdp_gossip.kubernetes.models import DaemonSet, Job, Lease, Node
 from pyxdp_gossip.log.adapter import Logger
 
 STEP_S: Final = 1.0
@@ -119,9 +116,7 @@ async def uninstall(client: AsyncClient, log: Logger) -> None:
     except ApiError as error:
         if error.status.code != NOT_FOUND:
             raise
-    while nodes := [
-        node async for node in client.list(Node, labels=labels.LABELLED, chunk_size=PAGE)
-    ]:
+    while nodes := (await list_objects(client, Node, labels=labels.LABELLED))[0]:
         for node in nodes:
             await _remove_label(client, node, log)
 

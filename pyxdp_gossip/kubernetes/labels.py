@@ -15,10 +15,10 @@ from typing import Any, Final
 
 from lightkube import AsyncClient
 from lightkube.operators import exists
-from lightkube.resources.core_v1 import Node
 from lightkube.types import PatchType
 
-from pyxdp_gossip.kubernetes.mirror import PAGE
+from pyxdp_gossip.kubernetes.mirror import list_objects
+from pyxdp_gossip.kubernetes.models import Node, NodeMetadata
 
 READY: Final = "pyxdp-gossip/ready"
 BOOT: Final = "pyxdp-gossip/boot-id"
@@ -27,12 +27,12 @@ LABELLED: Final[Any] = {READY: exists()}
 
 def has_label(node: Node) -> bool:
     """Returns whether the node has the label, be it stale or not."""
-    return READY in ((node.metadata and node.metadata.labels) or {})
+    return READY in (node.metadata.labels or {})
 
 
 def is_stale(node: Node) -> bool:
     """Returns whether the node has a label from before its last reboot."""
-    annotations = (node.metadata and node.metadata.annotations) or {}
+    annotations = node.metadata.annotations or {}
     return has_label(node) and annotations.get(BOOT) != _boot_id(node)
 
 
@@ -45,20 +45,19 @@ def is_announced(node: Node) -> bool:
 
 async def announced_nodes(client: AsyncClient) -> list[Node]:
     """Lists the nodes for which `is_announced` holds."""
-    nodes = client.list(Node, labels=LABELLED, chunk_size=PAGE)
-    return [node async for node in nodes if is_announced(node)]
+    nodes, _ = await list_objects(client, Node, labels=LABELLED)
+    return [node for node in nodes if isinstance(node, Node) and is_announced(node)]
 
 
 async def set_label(client: AsyncClient, node: Node, is_set: bool) -> None:
     """Sets or removes the label. The request fails if the node has changed since it was read."""
-    assert node.metadata is not None  # The API server returns no object without metadata.
     metadata: dict[str, Any] = {
         "resourceVersion": node.metadata.resourceVersion,
         "labels": {READY: "true" if is_set else None},
         "annotations": {BOOT: _boot_id(node) if is_set else None},
     }
-    name = str(node.metadata.name)
-    await client.patch(Node, name, {"metadata": metadata}, patch_type=PatchType.MERGE)
+    name = node.metadata.name
+    await client.patch(NodeMetadata, name, {"metadata": metadata}, patch_type=PatchType.MERGE)
 
 
 def _boot_id(node: Node) -> str:

@@ -7,12 +7,11 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from lightkube import ApiError, AsyncClient
-from lightkube.resources.apps_v1 import DaemonSet
-from lightkube.resources.core_v1 import Node
 
 from pyxdp_gossip.kubernetes import labels
 from pyxdp_gossip.kubernetes.desired import Backends
 from pyxdp_gossip.kubernetes.mirror import NAME, NOT_FOUND, UNAUTHORIZED
+from pyxdp_gossip.kubernetes.models import DaemonSet, Node
 
 
 async def check(

@@ -9,14 +9,14 @@ from typing import Any, Final
 
 from lightkube import AsyncClient
 from lightkube.models.meta_v1 import ObjectMeta, OwnerReference
-from lightkube.resources.apps_v1 import DaemonSet
-from lightkube.resources.core_v1 import Secret
+from lightkube.resources import core_v1
 from lightkube.types import PatchType
 
 from pyxdp_gossip.config.key_file import generate_key_line, parse_keys
 from pyxdp_gossip.config.text_file import decode
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.kubernetes.mirror import NAME
+from pyxdp_gossip.kubernetes.models import DaemonSet, Secret
 
 KEY_FIELD: Final = "gossip.key"
 LABEL: Final = f"the Secret {NAME}"
@@ -51,7 +51,7 @@ async def fill(client: AsyncClient, secret: Secret | None, key: str) -> None:
     conflict.
     """
     data = {KEY_FIELD: key or generate_key_line(os.urandom, 1) + "\n"}
-    if secret and secret.metadata:
+    if secret:
         patch = {
             "metadata": {"resourceVersion": secret.metadata.resourceVersion},
             "stringData": data,
@@ -72,4 +72,4 @@ async def fill(client: AsyncClient, secret: Secret | None, key: str) -> None:
             OwnerReference(apiVersion="apps/v1", kind="DaemonSet", name=NAME, uid=model.uid)
         ],
     )
-    await client.create(Secret(metadata=metadata, stringData=data))
+    await client.create(core_v1.Secret(metadata=metadata, stringData=data))

@@ -17,6 +17,8 @@ from urllib.parse import parse_qs, urlsplit
 from lightkube import AsyncClient, KubeConfig
 from lightkube.config.models import Cluster, User
 
+from pyxdp_gossip.kubernetes.labels import READY
+
 PLURALS = (
     "services",
     "endpointslices",
@@ -40,7 +42,7 @@ def merged(target: Any, patch: Any) -> Any:
 
 
 class FakeApi(ThreadingHTTPServer):
-    """A fake API server, which ignores namespaces, and all selectors but a slice's Service.
+    """A fake API server, which ignores namespaces, and most selectors.
 
     While `status` is not 0, the server replies to every request with that HTTP status, and with
     `retry_after` as that header. `requests` has the time and the path of each request.
@@ -140,18 +142,20 @@ class Handler(BaseHTTPRequestHandler):
         if status := api.fails_once.pop((self.command, before), 0):
             return self._reply(status)
         found = api.objects[before].get(last)
-        if self.command == "GET":
+        if self.command in ("GET", "DELETE"):
             return self._reply(200, found) if found else self._reply(404)
         expected = body["metadata"].get("resourceVersion")
         if expected and expected != found["metadata"]["resourceVersion"]:
             return self._reply(409)
         return self._reply(200, api.put(before, last, body))
 
-    do_GET = do_PATCH = do_POST = _handle  # noqa: N815 # The base class looks for these names.
+    do_DELETE = do_GET = do_PATCH = do_POST = _handle  # noqa: N815 # The base class needs them.
 
     def _selects(self, found: Any) -> bool:
-        name = found.get("metadata", {}).get("labels", {}).get("kubernetes.io/service-name", "")
-        return name in self.path
+        labels = found.get("metadata", {}).get("labels", {})
+        if parse_qs(urlsplit(self.path).query).get("labelSelector") == [READY]:
+            return READY in labels
+        return labels.get("kubernetes.io/service-name", "") in self.path
 
     def _watch(self, plural: str, query: dict[str, str]) -> None:
         since, version = int(query["resourceVersion"]), str(self.server.version)
@@ -168,8 +172,8 @@ class Handler(BaseHTTPRequestHandler):
         while True:
             event = events.get()
             try:
-                if self._selects(event["object"]):
-                    self.wfile.write(json.dumps(event).encode() + b"\n")
+                if "/nodes" in self.path or self._selects(event["object"]):
+                    self.wfile.write(json.dumps(event, ensure_ascii=False).encode() + b"\n")
             except OSError:
                 return
             if event["type"] == "ERROR":

@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lightkube.resources import core_v1
+from msgspec import convert
 
 from pyxdp_gossip.announce.facts import Facts
 from pyxdp_gossip.announce.policy import Decision, decide
 from pyxdp_gossip.config.config import SERVICES_MAX, Config
 from pyxdp_gossip.config.key_file import generate_key_line
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.kubernetes import controller, janitor, mirror, removal, secret
+from pyxdp_gossip.kubernetes import controller, janitor, mirror, models, removal, secret
 from pyxdp_gossip.kubernetes.controller import Controller
 from pyxdp_gossip.kubernetes.desired import KEEP, SERVICE_NAME, Selected, admit, select
 from pyxdp_gossip.kubernetes.files import AgentFiles
@@ -68,6 +68,10 @@ def endpoints(service: str, *ends: tuple[str, str, bool]) -> dict[str, Any]:
             for address, node, up in ends
         ],
     }
+
+
+def service_from(manifest: dict[str, Any]) -> models.Service:
+    return convert(manifest, models.Service)
 
 
 def services_of(objects: Any, node: Any, *, keep_all: bool) -> set[Service]:
@@ -171,9 +175,7 @@ def lease(api: FakeApi) -> tuple[str, str]:
 
 
 def texts(*objects: dict[str, Any], keep_all: bool = False) -> set[str]:
-    return set(
-        map(str, services_of(map(core_v1.Service.from_dict, objects), OWN, keep_all=keep_all))
-    )
+    return set(map(str, services_of(map(service_from, objects), OWN, keep_all=keep_all)))
 
 
 @pytest.mark.parametrize(
@@ -214,7 +216,7 @@ def test_services_are_the_usable_addresses_and_ports() -> None:
 )
 def test_hand_off_checks_the_health_port_of_kube_proxy(settings, hand_off, check, tmp_path) -> None:
     files = AgentFiles(tmp_path, settings, OWN, "eth0")
-    service = core_v1.Service.from_dict(balancer("198.51.100.1", healthCheckNodePort=32000))
+    service = service_from(balancer("198.51.100.1", healthCheckNodePort=32000))
     files.services = list(services_of([service], OWN, keep_all=False))
     files.write()
     config = Config.load(files.config, with_keys=False)
@@ -230,7 +232,7 @@ def test_a_service_is_skipped_whole_and_displaces_none_that_is_kept() -> None:
         balancer(f"198.51.100.{number}", ports=[{"port": 1 + port} for port in range(size)])
         for number, size in enumerate(sizes.values(), 1)
     ]
-    selected = select(map(core_v1.Service.from_dict, objects), OWN, keep_all=False)
+    selected = select(map(service_from, objects), OWN, keep_all=False)
 
     def kept(present: Any) -> set[int]:
         return {len(admitted.services) for admitted in admit(selected, present, {})} - {0}
@@ -245,7 +247,7 @@ def test_growing_service_takes_no_place_of_a_larger_one() -> None:
             balancer(f"198.51.100.{number}", ports=[{"port": 1 + port} for port in range(size)])
             for number, size in enumerate(sizes, 1)
         ]
-        return select(map(core_v1.Service.from_dict, objects), OWN, keep_all=False)
+        return select(map(service_from, objects), OWN, keep_all=False)
 
     def admitted(size: int) -> list[tuple[int, bool]]:
         found = admit(selected(size, large), present, {})
@@ -294,6 +296,60 @@ def test_backends_follow_the_slices_and_outlast_the_agent(api: FakeApi, start: S
     wait_for(lambda: agent.backends == ([], []), "a new pod with that address")
 
 
+@pytest.mark.parametrize("is_listed", [True, False], ids=["list", "watch"])
+def test_unused_field_makes_no_object_unreadable(api: FakeApi, start: Start, is_listed) -> None:
+    def put() -> None:
+        shop = balancer("198.51.100.2")
+        shop["status"]["conditions"] = [{"type": "Error", "lastTransitionTime": None}]
+        shop["metadata"]["annotations"]["note"] = "next\x85line"
+        api.put("services", "shop", shop)
+        for plural, name in (("nodes", "edge"), ("secrets", NAME), ("daemonsets", NAME)):
+            api.put(
+                plural, name, {"metadata": {"managedFields": [{"time": "0000-01-01T00:00:00Z"}]}}
+            )
+
+    if is_listed:
+        put()
+    made, agent = start()
+    if not is_listed:
+        wait_for(lambda: len(api.watches) == 5, "the watches")
+        put()
+    agent.is_ready = True
+    wait_for(lambda: agent.vips == ["198.51.100.1", "198.51.100.2"], "both Services")
+    wait_for(lambda: has_label(api), "the label")
+    assert sum("/services" in path and "watch" not in path for _, path in api.requests) == 1
+    api.put("nodes", "edge", {"metadata": {"labels": {"role": None}}})
+    assert made.leaves_for_good()
+
+
+def test_unreadable_service_costs_only_itself_and_is_reported(
+    api: FakeApi, start: Start, caplog: pytest.LogCaptureFixture
+) -> None:
+    api.put("services", "listed", balancer("198.51.100.2", ports=7))
+    _, agent = start()
+    wait_for(lambda: "the Service default/listed cannot be read" in lease(api)[1], "the report")
+    api.put("services", "later", balancer("198.51.100.3"))
+    api.put("services", "web", {"spec": {"ports": 7}})
+    wait_for(lambda: agent.vips == ["198.51.100.3"], "the later Service")
+    api.expire_watches()
+    wait_for(lambda: any(plural == "services" for plural, _ in api.watches), "the next list")
+    assert caplog.text.count("default/listed cannot be read") == 1
+    api.put("services", "web", balancer("198.51.100.1"))
+    api.delete("services", "listed")
+    wait_for(lambda: agent.vips == ["198.51.100.1", "198.51.100.3"], "the corrected Service")
+    wait_for(lambda: "cannot be read" not in lease(api)[1], "the end of the report")
+
+
+def test_pods_of_an_unreadable_slice_do_not_count_as_gone(api: FakeApi, start: Start) -> None:
+    api.put("endpointslices", "w", endpoints("web", ("10.244.1.2", "edge", True)))
+    made, agent = start()
+    wait_for(lambda: made._files.backends, "the pod")
+    api.put("endpointslices", "w", {"endpoints": 7})
+    wait_for(lambda: "EndpointSlice default/w cannot be read" in lease(api)[1], "the report")
+    agent.backends = None
+    assert wait_for(lambda: agent.backends, "the next update") == ([], [])
+
+
 def test_lists_are_paged_and_wait_as_long_as_the_server_asks(
     api: FakeApi, start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -332,7 +388,7 @@ def test_secret_from_a_windows_editor_is_read_and_needs_no_second_reload(tmp_pat
     line = generate_key_line(os.urandom, 1)
     data = base64.b64encode(f"# Z\xfcrich\r\n{line}\r\n".encode("utf-8-sig")).decode()
     files = AgentFiles(tmp_path, {}, OWN, "eth0")
-    files.key = secret.key_of(core_v1.Secret(data={secret.KEY_FIELD: data}), line)
+    files.key = secret.key_of(models.Secret(data={secret.KEY_FIELD: data}), line)
     assert [files.write(), files.write()] == [True, False]
     assert AgentFiles(tmp_path, {}, OWN, "eth0").key == files.key
 
@@ -512,11 +568,9 @@ def test_agent_stays_if_a_starting_api_server_forbids_a_request(api: FakeApi, st
 def test_required_node_affinity_is_evaluated(key, operator, values, is_selected) -> None:
     term = {"matchExpressions": [{"key": key, "operator": operator, "values": values}]}
     required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}
-    pod = core_v1.Pod.from_dict(
-        {"spec": {"containers": [], "affinity": {"nodeAffinity": required}}}
-    )
-    node = core_v1.Node.from_dict({"metadata": {"labels": {"cores": "8"}}})
-    assert removal.selects(pod.spec, node) == is_selected
+    pod = convert({"affinity": {"nodeAffinity": required}}, models.PodSpec)
+    node = convert({"metadata": {"labels": {"cores": "8"}}}, models.Node)
+    assert removal.selects(pod, node) == is_selected
 
 
 def with_janitor(api: FakeApi, steps: Callable[[], None]) -> None:
@@ -554,6 +608,30 @@ def test_janitor_removes_the_label_after_a_reboot_unless_it_is_the_last(api: Fak
     for name in ("edge", "other"):
         api.put("nodes", name, announced())
     with_janitor(api, reboot)
+
+
+def test_unreadable_node_or_lease_stops_no_janitor_or_removal(api: FakeApi) -> None:
+    def labels_of(plural: str, name: str) -> Any:
+        return api.objects[plural][name]["metadata"].get("labels")
+
+    def reboot() -> None:
+        api.put("nodes", "edge", booted("two"))
+        api.put("leases", "x", {"spec": {"leaseDurationSeconds": 1}})
+        wait_for(lambda: not has_label(api) and labels_of("leases", "x"), "both corrections")
+
+    async def remove() -> None:
+        async with api.client() as client:
+            assert (await removal.check(client, "other", None))[0]
+            api.delete("daemonsets", NAME)
+            await janitor.uninstall(client, log_of(None))
+
+    api.put("nodes", "odd", announced() | {"status": {"conditions": 7}})
+    api.put("leases", "odd", {"spec": {"leaseDurationSeconds": "long"}})
+    for name in ("edge", "other"):
+        api.put("nodes", name, announced())
+    with_janitor(api, reboot)
+    asyncio.run(remove())
+    assert not labels_of("nodes", "odd")
 
 
 @pytest.mark.parametrize("manager", ["helm", "helm-controller", "kubectl-client-side-apply"])
