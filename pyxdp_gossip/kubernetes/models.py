@@ -90,6 +90,16 @@ class Secret(NamespacedResourceG, ApiObject):
     data: dict[str, str] | None = None
 
 
+class Taint(Struct):
+    key: str
+    effect: str
+    value: str = ""
+
+
+class NodeSpec(Struct):
+    taints: list[Taint] | None = None
+
+
 class NodeCondition(Struct):
     type: str
     status: str
@@ -111,6 +121,7 @@ class NodeMetadata(GlobalResource, ApiObject):
 
 
 class Node(NodeMetadata):
+    spec: NodeSpec | None = None
     status: NodeStatus | None = None
 
 
@@ -131,9 +142,17 @@ class Affinity(Struct):
     nodeAffinity: NodeAffinity | None = None
 
 
+class Toleration(Struct):
+    key: str = ""
+    operator: str = "Equal"
+    value: str = ""
+    effect: str = ""
+
+
 class PodSpec(Struct):
     nodeSelector: dict[str, str] | None = None
     affinity: Affinity | None = None
+    tolerations: list[Toleration] | None = None
 
 
 class PodTemplate(Struct):

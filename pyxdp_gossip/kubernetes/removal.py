@@ -3,15 +3,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
 
 from lightkube import ApiError, AsyncClient
 
 from pyxdp_gossip.kubernetes import labels
 from pyxdp_gossip.kubernetes.desired import Backends
 from pyxdp_gossip.kubernetes.mirror import NAME, NOT_FOUND, UNAUTHORIZED
-from pyxdp_gossip.kubernetes.models import DaemonSet, Node
+from pyxdp_gossip.kubernetes.models import DaemonSet, Node, PodSpec, Taint, Toleration
+
+# These taints do not end the succession of agents. The DaemonSet controller tolerates them itself,
+# network-unavailable because the pod has hostNetwork (AddOrUpdateDaemonPodTolerations() in
+# pkg/controller/daemon/util). It tolerates the first two only with NoExecute, so on such a node
+# the successor starts as soon as the node is ready again.
+CONDITION_TAINTS: Final = frozenset(
+    f"node.kubernetes.io/{name}"
+    for name in (
+        "not-ready",
+        "unreachable",
+        "disk-pressure",
+        "memory-pressure",
+        "pid-pressure",
+        "unschedulable",
+        "network-unavailable",
+    )
+)
 
 
 async def check(
@@ -46,7 +63,28 @@ async def check(
     return True, backends is not None and backends.are_served_by(remaining)
 
 
-def selects(pod: Any, node: Any) -> bool:
+def selects(pod: PodSpec, node: Node) -> bool:
+    """Returns whether a DaemonSet creates a pod on a node that has none.
+
+    Source: `shouldRun` of NodeShouldRunDaemonPod() in pkg/controller/daemon.
+    """
+    return _accepts(pod, node) and all(
+        any(_tolerates(toleration, taint) for toleration in pod.tolerations or ())
+        for taint in (node.spec and node.spec.taints) or ()
+        if taint.effect in ("NoSchedule", "NoExecute") and taint.key not in CONDITION_TAINTS
+    )
+
+
+def _tolerates(toleration: Toleration, taint: Taint) -> bool:
+    operator = "In" if toleration.operator == "Equal" else toleration.operator
+    return (
+        toleration.key in ("", taint.key)
+        and toleration.effect in ("", taint.effect)
+        and _holds(operator, [toleration.value], taint.value)
+    )
+
+
+def _accepts(pod: Any, node: Node) -> bool:
     """Returns whether a pod's node selector and required node affinity accept a node."""
     node_labels, fields = node.metadata.labels or {}, {"metadata.name": node.metadata.name}
     affinity = pod.affinity and pod.affinity.nodeAffinity
@@ -63,18 +101,19 @@ def selects(pod: Any, node: Any) -> bool:
 
 def _matches(requirements: Iterable[Any] | None, values: Mapping[str, str]) -> bool:
     return all(
-        _holds(requirement, values.get(requirement.key)) for requirement in requirements or ()
+        _holds(requirement.operator, requirement.values, values.get(requirement.key))
+        for requirement in requirements or ()
     )
 
 
-def _holds(requirement: Any, value: str | None) -> bool:
-    match requirement.operator:
+def _holds(operator: str, operands: Sequence[str], value: str | None) -> bool:
+    match operator:
         case "In" | "NotIn":
-            return (value in requirement.values) is (requirement.operator == "In")
+            return (value in operands) is (operator == "In")
         case "Exists" | "DoesNotExist":
-            return (value is not None) is (requirement.operator == "Exists")
+            return (value is not None) is (operator == "Exists")
     try:
-        difference = int(value or "") - int(requirement.values[0])
+        difference = int(value or "") - int(operands[0])
     except ValueError:
         return False
-    return difference > 0 if requirement.operator == "Gt" else difference < 0
+    return difference > 0 if operator == "Gt" else difference < 0

@@ -23,7 +23,7 @@ from pyxdp_gossip.config.key_file import generate_key_line
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.kubernetes import controller, janitor, mirror, models, removal, secret
 from pyxdp_gossip.kubernetes.controller import Controller
-from pyxdp_gossip.kubernetes.desired import KEEP, SERVICE_NAME, Selected, admit, select
+from pyxdp_gossip.kubernetes.desired import KEEP, SERVICE_NAME, Backends, Selected, admit, select
 from pyxdp_gossip.kubernetes.files import AgentFiles
 from pyxdp_gossip.kubernetes.labels import BOOT, READY
 from pyxdp_gossip.kubernetes.mirror import NAME
@@ -571,6 +571,40 @@ def test_required_node_affinity_is_evaluated(key, operator, values, is_selected)
     pod = convert({"affinity": {"nodeAffinity": required}}, models.PodSpec)
     node = convert({"metadata": {"labels": {"cores": "8"}}}, models.Node)
     assert removal.selects(pod, node) == is_selected
+
+
+@pytest.mark.parametrize(
+    ("taint", "toleration", "leaves"),
+    [
+        ("tier=5:NoSchedule", None, True),
+        ("tier=5:NoExecute", None, True),
+        ("tier=5:PreferNoSchedule", None, False),
+        ("tier=5:NoExecute", {"operator": "Exists"}, False),
+        ("tier=5:NoExecute", {"operator": "Exists", "effect": "NoSchedule"}, True),
+        ("tier=5:NoSchedule", {"key": "other", "operator": "Exists"}, True),
+        ("tier=5:NoSchedule", {"key": "tier", "value": "5", "effect": "NoSchedule"}, False),
+        ("tier=5:NoSchedule", {"key": "tier", "operator": "Equal"}, True),
+        ("tier=:NoSchedule", {"key": "tier"}, False),
+        ("tier=5:NoSchedule", {"key": "tier", "operator": "Gt", "value": "4"}, False),
+        ("tier=5:NoSchedule", {"key": "tier", "operator": "Lt", "value": "4"}, True),
+        ("node.kubernetes.io/unschedulable=:NoSchedule", None, False),
+        ("node.kubernetes.io/not-ready=:NoSchedule", None, False),
+        ("node.kubernetes.io/unreachable=:NoExecute", None, False),
+        ("node.kubernetes.io/network-unavailable=:NoSchedule", None, False),
+    ],
+)
+def test_agent_leaves_if_a_taint_excludes_its_successor(api, taint, toleration, leaves) -> None:
+    async def check() -> tuple[bool, bool]:
+        async with api.client() as client:
+            return await removal.check(client, "edge", Backends((), ()))
+
+    fields = dict(zip(("key", "value", "effect"), re.split("[=:]", taint), strict=True))
+    api.put("nodes", "edge", announced() | {"spec": {"taints": [fields]}})
+    pod = {"tolerations": toleration and [toleration]}
+    api.put("daemonsets", NAME, {"spec": {"template": {"spec": pod}}})
+    assert asyncio.run(check()) == (leaves, False)  # The last announced node keeps its label.
+    api.put("nodes", "other", announced(role="edge"))
+    assert asyncio.run(check()) == (leaves, leaves)
 
 
 def with_janitor(api: FakeApi, steps: Callable[[], None]) -> None:
