@@ -15,7 +15,7 @@ from pyxdp_gossip.cli import hardening
 from pyxdp_gossip.cli.options import config_option
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.salvage import LISTEN, PINS, SOCKET, salvage
-from pyxdp_gossip.control.client import read_status
+from pyxdp_gossip.control.client import TIMEOUT_S, read_status
 from pyxdp_gossip.errors import ConfigError, HostError, printable
 from pyxdp_gossip.release import VERSION
 from pyxdp_gossip.session import format_endpoint
@@ -48,7 +48,7 @@ def export_command(config: Path) -> None:
         VERSION,
         lambda: read_statistics(loaded.dataplane.pins),
         lambda: read_live_outcomes(loaded.dataplane.pins),
-        lambda: read_status(loaded.control_socket),
+        lambda timeout_s: read_status(loaded.control_socket, min(timeout_s, TIMEOUT_S)),
     )
     try:
         server = MetricsServer(address, port, collector)

@@ -4,17 +4,20 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import socket
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from socketserver import TCPServer, ThreadingMixIn
 from typing import Any, Final
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
+from wsgiref.types import StartResponse, WSGIEnvironment
 
 from prometheus_client import make_wsgi_app
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
+from pyxdp_gossip.cli.export.collector import SCRAPE_TIMEOUT_S, HostCollector
 from pyxdp_gossip.session import Address
 
 # The timeout for each read of a request. Prometheus sends its request in one piece.
@@ -52,6 +55,14 @@ class FilteredCollector(Collector):
         return FilteredCollector(self._metrics, frozenset(names))
 
 
+def _timeout_s_of(request: WSGIEnvironment) -> float:
+    """Returns the `scrape_timeout` that Prometheus sends with each request, or its default."""
+    with contextlib.suppress(KeyError, ValueError):
+        if 0 < (seconds := float(request["HTTP_X_PROMETHEUS_SCRAPE_TIMEOUT_SECONDS"])) < math.inf:
+            return seconds
+    return SCRAPE_TIMEOUT_S
+
+
 class _Handler(WSGIRequestHandler):
     timeout = READ_TIMEOUT_S
 
@@ -80,14 +91,20 @@ class MetricsServer(ThreadingMixIn, WSGIServer):
 
     daemon_threads = True
 
-    def __init__(self, address: Address, port: int, collector: Collector) -> None:
+    def __init__(self, address: Address, port: int, collector: HostCollector) -> None:
         self.address_family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+        self._collector = collector
         self._connections: list[object] = []
         self._lock = threading.Lock()
         super().__init__((str(address), port), _Handler)
-        self.set_app(make_wsgi_app(FilteredCollector(collector.collect)))
+        self.set_app(self._scrape)
         self._thread = threading.Thread(target=self.serve_forever, daemon=True)
         self._thread.start()
+
+    def _scrape(self, request: WSGIEnvironment, start: StartResponse) -> Iterable[bytes]:
+        metrics = FilteredCollector(lambda: self._collector.collect(_timeout_s_of(request)))
+        reply: Iterable[bytes] = make_wsgi_app(metrics)(request, start)
+        return reply
 
     def server_bind(self) -> None:
         """Binds the socket without the base class's DNS lookup of the host name, which can hang."""

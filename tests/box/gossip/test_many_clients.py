@@ -31,7 +31,7 @@ POLL_S = 0.1
 
 def exported(status: dict) -> dict[str, float]:
     """Returns the exported number of waiting clients, keyed by their owner."""
-    families = HostCollector("", lambda: Statistics({}), dict, lambda: status).collect()
+    families = HostCollector("", lambda: Statistics({}), dict, lambda _: status).collect()
     (waiting,) = [family for family in families if family.name == "pyxdp_gossip_clients_waiting"]
     return {sample.labels["peer"]: sample.value for sample in waiting.samples}
 

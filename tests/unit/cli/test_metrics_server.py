@@ -7,10 +7,13 @@ import socket
 import threading
 import urllib.request
 from collections.abc import Iterator
+from contextlib import closing
 from ipaddress import ip_address
+from types import SimpleNamespace
 
 import pytest
 
+from pyxdp_gossip.cli.export import collector as collector_module
 from pyxdp_gossip.cli.export import server
 from pyxdp_gossip.cli.export.collector import HostCollector
 from pyxdp_gossip.cli.export.server import CONNECTIONS_MAX, MetricsServer
@@ -19,7 +22,7 @@ from pyxdp_gossip.forward.stats import NAMES, Statistics
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 
-def no_agent() -> dict[str, object]:
+def no_agent(_timeout_s: float) -> dict[str, object]:
     raise HostError("no agent")
 
 
@@ -50,6 +53,28 @@ def test_name_parameter_selects_the_metrics(url: str, name: str) -> None:
         name, "pyxdp_gossip_agent_up",
     }  # fmt: skip
     assert names(url) > {name, "pyxdp_gossip_agent_up"}
+
+
+@pytest.mark.parametrize(
+    ("header", "counters_s", "wait_s"),
+    [("10", 0, 8), ("2.5", 1, 1), ("10", 9, 2), (None, 0, 8), ("nan", 0, 8), ("soon", 0, 8)],
+)
+def test_agent_gets_the_time_that_the_scrape_can_spare(monkeypatch, header, counters_s, wait_s):
+    clock, waits = iter((0, counters_s)), []
+    monkeypatch.setattr(collector_module, "time", SimpleNamespace(monotonic=lambda: next(clock)))
+
+    def frozen_agent(timeout_s):
+        waits.append(timeout_s)
+        raise HostError("no reply")
+
+    collector = HostCollector("0", lambda: Statistics({}), dict, frozen_agent)
+    headers = {"X-Prometheus-Scrape-Timeout-Seconds": header} if header else {}
+    with closing(MetricsServer(ip_address("127.0.0.1"), 0, collector)) as running:
+        url = f"http://127.0.0.1:{running.server_port}/metrics"
+        request = urllib.request.Request(url, headers=headers)
+        with urllib.request.urlopen(request, timeout=WAIT_TIMEOUT_S) as reply:
+            assert b"\npyxdp_gossip_agent_up 0" in reply.read()
+    assert waits == [wait_s]
 
 
 def unfinished_request(url: str) -> socket.socket:
