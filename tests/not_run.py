@@ -29,6 +29,7 @@ FOLDERS = {
     "tests/vm/pair/": ("debian", *KERNEL),
     "tests/vm/guest": ("debian",),
     "tests/vm/nics/": ("debian",),
+    "tests/vm/no_ipv6/": ("debian",),
 }
 NOT_RUN = "not run"
 

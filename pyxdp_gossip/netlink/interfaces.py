@@ -53,15 +53,13 @@ from pyxdp_gossip.netlink.messages import (
 from pyxdp_gossip.netlink.route_messages import family_of
 from pyxdp_gossip.netlink.socket import (
     HEADER,
-    NETLINK_GET_STRICT_CHK,
-    NETLINK_ROUTE,
     NLM_F_DUMP,
-    SOL_NETLINK,
     NetlinkError,
     NetlinkSocket,
     host_error,
     query,
     query_all,
+    query_family,
 )
 from pyxdp_gossip.session import Address
 
@@ -465,14 +463,12 @@ def address_rows(family: int, interface_index: int = 0) -> Iterator[AddressRow]:
     For a point-to-point link, it yields the local end.
     """
     request = build_request(RTM_GETADDR, NLM_F_DUMP, ADDRESS.pack(family, 0, 0, 0, interface_index))
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        netlink.socket.setsockopt(SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1)
-        try:
-            messages = netlink.dump_all(request)
-        except NetlinkError as error:
-            if error.errno != errno.ENODEV:
-                raise
-            return
+    try:
+        messages = query_family(request)
+    except NetlinkError as error:
+        if error.errno != errno.ENODEV:
+            raise
+        return
     for message in messages:
         (_, _, _, scope, index), values = read(message, ADDRESS)
         address = values.get(IFA_LOCAL) or values[IFA_ADDRESS]

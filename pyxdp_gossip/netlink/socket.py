@@ -284,6 +284,18 @@ def query_all(
         return netlink.dump_all(request, limit)
 
 
+def query_family(request: bytes, limit: int | None = None) -> list[memoryview]:
+    """Requests an rtnetlink dump of one address family, limited to the request's table or link.
+
+    If the kernel lacks the family, as with `ipv6.disable=1`, it dumps all other families instead
+    (rtnl_dump_all() in net/core/rtnetlink.c). Each message has its family in its first byte.
+    """
+    with NetlinkSocket(NETLINK_ROUTE) as netlink:
+        netlink.socket.setsockopt(SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1)
+        found = netlink.dump_all(request, limit)
+    return [message for message in found if message[HEADER.size] == request[HEADER.size]]
+
+
 class InterruptedDumpError(Exception):
     """The dumped table changed while it was read (NLM_F_DUMP_INTR)."""
 

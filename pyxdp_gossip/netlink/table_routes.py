@@ -30,17 +30,16 @@ from pyxdp_gossip.netlink.messages import (
 from pyxdp_gossip.netlink.route_messages import family_of, table_request
 from pyxdp_gossip.netlink.routes import FIRST_ROUTES, NEIGHBOUR_PROTOCOL, RTN_LOCAL
 from pyxdp_gossip.netlink.socket import (
-    NETLINK_GET_STRICT_CHK,
     NETLINK_ROUTE,
     NLM_F_ACK,
     NLM_F_CREATE,
     NLM_F_DUMP,
     NLM_F_EXCL,
-    SOL_NETLINK,
     NetlinkError,
     NetlinkSocket,
     host_error,
     query_all,
+    query_family,
 )
 from pyxdp_gossip.session import Address, Prefix
 
@@ -169,14 +168,12 @@ def _dump(table: int) -> list[memoryview]:
 
 
 def _dump_family(table: int, family: int, limit: int | None = None) -> list[memoryview]:
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        netlink.socket.setsockopt(SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1)
-        try:
-            return netlink.dump_all(table_request(family, table), limit)
-        except NetlinkError as error:
-            if error.errno in NO_SUCH_TABLE:
-                return []
-            raise host_error(error, f"read the routing table {table}") from error
+    try:
+        return query_family(table_request(family, table), limit)
+    except NetlinkError as error:
+        if error.errno in NO_SUCH_TABLE:
+            return []
+        raise host_error(error, f"read the routing table {table}") from error
 
 
 def _read(message: memoryview) -> TableRoute:

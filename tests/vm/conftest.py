@@ -37,7 +37,7 @@ GUEST_SUITES: Final = {  # Maps each test folder to the kernel of its guest.
     HERE / "nics": NICS,
 }
 # The tests in these folders run on this machine, and boot their own guests.
-OWN_GUESTS: Final = frozenset((HERE / "pair", HERE / "mixed", HERE / "nic_bench"))
+OWN_GUESTS: Final = frozenset((HERE / "pair", HERE / "mixed", HERE / "nic_bench", HERE / "no_ipv6"))
 # This environment variable selects the guest tests: "all", only the "core" tests, only the core
 # tests on the two "oldest" kernels, or none ("off").
 SWITCH: Final = "ZEROCOPY"

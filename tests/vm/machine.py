@@ -100,6 +100,7 @@ class Machine:
         namespace: the network namespace to run QEMU in, or "" for that of this process.
         name: the base name of the console log file.
         hardware: the QEMU arguments for memory, processors and clock.
+        parameters: further words for the kernel's command line.
 
     Attributes:
         console: the file with the output of the kernel and the tests.
@@ -114,6 +115,7 @@ class Machine:
         namespace: str = "",
         name: str = "console",
         hardware: Sequence[str] = HARDWARE,
+        parameters: str = "",
     ) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="guest-", dir=CACHE))
         self.console = CACHE / f"{name}.log"
@@ -123,7 +125,7 @@ class Machine:
         self._enter = ["nsenter", f"--net=/run/netns/{namespace}"] if namespace else []
         try:
             initrd = self._initrd(images, job)
-            self._process = self._start(parts, initrd)
+            self._process = self._start(parts, initrd, f"{COMMAND_LINE} {parameters}")
         except BaseException:
             self.close()
             raise
@@ -139,14 +141,14 @@ class Machine:
             archive.close()
         return initrd
 
-    def _start(self, parts: Parts, initrd: Path) -> subprocess.Popen[bytes]:
+    def _start(self, parts: Parts, initrd: Path, command_line: str) -> subprocess.Popen[bytes]:
         words = [
             "setpriv", "--pdeathsig", "KILL",  # The guest must not outlive a killed test run.
             *self._enter, parts.qemu,
             *(word for folder in parts.firmware for word in ("-L", folder)),
             "-M", "q35,accel=tcg", "-cpu", "max",
             "-display", "none", "-no-reboot", "-nodefaults",
-            "-kernel", str(parts.kernel), "-initrd", str(initrd), "-append", COMMAND_LINE,
+            "-kernel", str(parts.kernel), "-initrd", str(initrd), "-append", command_line,
             "-serial", f"file:{self.console}", "-serial", "stdio",
             *self._devices,
         ]  # fmt: skip
