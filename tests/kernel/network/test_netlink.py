@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import select
+import socket
 import subprocess
 import sys
 import threading
@@ -16,8 +17,18 @@ import pytest
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink.monitor import EVERYTHING
-from pyxdp_gossip.netlink.socket import NetlinkSocket
+from pyxdp_gossip.netlink.messages import (
+    NDA_DST,
+    NDA_FLAGS_EXT,
+    NDA_LLADDR,
+    NEIGHBOUR,
+    NUD_STALE,
+    build_request,
+    u32,
+)
+from pyxdp_gossip.netlink.monitor import EVERYTHING, RTM_NEWNEIGH
+from pyxdp_gossip.netlink.route_messages import neighbour_request, parse_neighbour
+from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NLM_F_ACK, NLM_F_CREATE, NetlinkSocket
 from tests.descriptors import descriptors
 from tests.waiting import WAIT_TIMEOUT_MS, WAIT_TIMEOUT_S, wait_for
 
@@ -27,6 +38,7 @@ PEER6 = IPv6Address("fd71::2")
 FAR4 = IPv4Address("10.99.0.9")
 FAR6 = IPv6Address("fd99::9")
 GROUP = IPv4Address("239.192.7.2")
+EXT_VALIDATED = 4  # NTF_EXT_EXT_VALIDATED of linux/neighbour.h.
 
 
 class Pair:
@@ -297,6 +309,40 @@ def test_entry_learned_by_a_routing_daemon_is_left_as_it_is(pair: Pair) -> None:
     pair.a.ip(f"neigh add {PEER4} lladdr 02:00:00:00:00:56 dev a0 extern_learn")
     pair.keep(PEER4)
     assert "extern_learn" in pair.a.ip(f"neigh show to {PEER4} dev a0")
+
+
+@pytest.mark.needs(linux="6.17")
+def test_externally_validated_entry_is_left_as_it_is(pair: Pair) -> None:
+    """The entry is added without `ip`, because its older releases lack `extern_valid`."""
+    fixed = NEIGHBOUR.pack(socket.AF_INET, pair.index(), NUD_STALE, 0, 0)
+    values = {NDA_DST: PEER4.packed, NDA_LLADDR: pair.mac(), NDA_FLAGS_EXT: u32(EXT_VALIDATED)}
+    with pair.a.run(NetlinkSocket, NETLINK_ROUTE) as kernel:
+        kernel.request(build_request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_ACK, fixed, values))
+        pair.a.run(netlink.release_neighbour, pair.keep(PEER4))
+        entry = parse_neighbour(kernel.reply(neighbour_request(pair.index(), PEER4)))
+    assert (entry.extended, entry.protocol) == (EXT_VALIDATED, 0)
+
+
+@pytest.mark.parametrize("peer", [PEER4, PEER6])
+def test_entry_with_another_protocol_is_resolved_and_keeps_it(
+    pair: Pair, follower: netlink.NetlinkMonitor, peer: Any
+) -> None:
+    pair.a.ip(f"neigh add {peer} dev a0 nud failed protocol 77")
+    kept = pair.keep(peer)
+    assert pair.resolved(peer, follower).destination_mac == pair.mac()
+    assert pair.a.run(netlink.kept_neighbours, pair.index()) == []
+    pair.a.run(netlink.release_neighbour, kept)
+    assert pair.neighbour(peer)["protocol"] == "77"
+    assert "managed" not in pair.neighbour(peer)
+
+
+def test_router_flag_survives_keeping_and_releasing(pair: Pair) -> None:
+    pair.a.ip(f"neigh add {PEER4} lladdr {pair.mac().hex(':')} dev a0 nud reachable router")
+    for _ in range(2):  # The second round finds the protocol that the first one has left.
+        kept = pair.keep(PEER4)
+        assert {"managed", "router"} <= pair.neighbour(PEER4).keys()
+        pair.a.run(netlink.release_neighbour, kept)
+        assert {"managed", "router"} & pair.neighbour(PEER4).keys() == {"router"}
 
 
 def test_neighbour_on_a_removed_interface_is_released_silently(pair: Pair) -> None:
