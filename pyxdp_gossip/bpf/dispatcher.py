@@ -53,9 +53,11 @@ OLD_LIBRARY: Final = (
 # The verifier's reason to refuse an extension for such a dispatcher (bpf_check_attach_target() in
 # kernel/bpf/verifier.c, Linux 6.13 to 7.3).
 PACKET_WRITE_REFUSED: Final = "changes packet data, while original does not"
+# libxdp refuses a dispatcher whose XDP_DISPATCHER_VERSION is above its own. That version is 2 in
+# libxdp 1.3.1 to 1.5.8, and 3 from 1.6.0 on (headers/xdp/prog_dispatcher.h).
 NEWER_DISPATCHER: Final = (
     "the interface's dispatcher was loaded by a newer libxdp than the agent uses: install libxdp "
-    "1.5.5 or newer (a wheel bundles its own copy)"
+    "1.6.0 or newer (a wheel bundles its own copy)"
 )
 NO_PRIVILEGE: Final = (
     "libxdp's dispatcher needs CAP_SYS_ADMIN: run as root, or add it to CapabilityBoundingSet= of "
