@@ -11,10 +11,12 @@ from dataclasses import dataclass
 from pyxdp_gossip.gossip.membership.failure_detector import FailureDetector
 from pyxdp_gossip.gossip.membership.hello import HelloSender
 from pyxdp_gossip.gossip.replication.snapshot_server import SnapshotServer
+from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.state.context import Context
 from pyxdp_gossip.gossip.state.member import Incarnation, Member
-from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX
+from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX, MemberTable
 from pyxdp_gossip.gossip.state.outbox import Endpoint
+from pyxdp_gossip.gossip.state.rate_limit import OncePerInterval
 from pyxdp_gossip.gossip.wire.header import DatagramType, Header
 from pyxdp_gossip.gossip.wire.messages import (
     Heartbeat,
@@ -181,3 +183,47 @@ class Challenger:
             pending.expires_at = now + EXPIRE_AFTER_NS
             self._pending[key] = self._pending.pop(key)
         return pending
+
+
+class ForgottenIncarnations:
+    """Challenges an incarnation that the replay guard cannot tell from one that it has forgotten.
+
+    After many starts of a host, the guard refuses all incarnations below some number. A host whose
+    clock was set back starts with such a number. Only a reply to a HELLO that was sent after the
+    refusal distinguishes that host from a replay. The proof of `Challenger` is too weak for this,
+    because it accepts a reply to any recent HELLO, which a forgotten incarnation may have sent.
+    """
+
+    def __init__(
+        self, context: Context, envelope: Envelope, members: MemberTable, hellos: HelloSender
+    ) -> None:
+        self._own = context.incarnation
+        self._envelope = envelope
+        self._members = members
+        self._hellos = hellos
+        self._limit = OncePerInterval(context.timing.hello_interval_ms * NS_PER_MS, MEMBERS_MAX)
+        # The request numbers of the unanswered challenges, oldest first.
+        self._requests: dict[Incarnation, int] = {}
+
+    def on_datagram(self, header: Header, data: bytes, endpoint: Endpoint, now: int) -> None:
+        """Handles a datagram that raised `ForgottenError`. Its sections are never applied."""
+        member = self._members.get(header.sender)
+        if member is not None and member.agent_is_running and str(member.address) == endpoint[0]:
+            return  # Replays must not use up the HELLOs that the running agent replies to.
+        messages = self._envelope.peek(header, data)
+        if not comes_from(None, messages, endpoint):
+            return
+        incarnation = Incarnation(header.sender, header.incarnation, header.salt)
+        request = self._request_for(incarnation)
+        if Welcome(request, self._own.host, self._own.number) in messages:
+            del self._requests[incarnation]
+            self._envelope.resume_after(header)
+        elif self._limit.allow(incarnation, now):
+            self._hellos.challenge(endpoint, request, now)
+
+    def _request_for(self, incarnation: Incarnation) -> int:
+        if incarnation not in self._requests:
+            if len(self._requests) == MEMBERS_MAX:
+                del self._requests[next(iter(self._requests))]
+            self._requests[incarnation] = self._hellos.next_request()
+        return self._requests[incarnation]
