@@ -7,6 +7,7 @@ import contextlib
 from pathlib import Path
 
 from pyxdp_gossip.announce.routes import withdraw_all
+from pyxdp_gossip.config.announce import KEYS
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import format_count
@@ -71,6 +72,7 @@ def _record_path(config: Config) -> Path:
 
 def _recorded_table(config: Config) -> int | None:
     try:
-        return int(_record_path(config).read_text())
+        table: int = KEYS["table"].kind.read(int(_record_path(config).read_text()))
     except (OSError, ValueError):
         return None
+    return table

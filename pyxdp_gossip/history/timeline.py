@@ -161,7 +161,7 @@ def verdict(own: Sequence[Event], common: Sequence[Event]) -> str:
         case "told":
             return _reset_summary(last, common)
         case "strayed" | "handed_off" | "moved":
-            host, by = last["host"], last["by"]
+            host, by = last["host"], last.get("by", "?")
             return (
                 "The session's end is not recorded. "
                 f"Host {by} last forwarded its packets to host {host}."
@@ -197,7 +197,7 @@ def _reset_summary(reset: Event, common: Sequence[Event]) -> str:
     if advice := RESET_ADVICE.get(reset.get("cause", "")):
         return f"{summary} {_filled(advice, reset)}"
     gone = [
-        event["by"]
+        event.get("by", "?")
         for event in common
         if event["event"] == "host_gone" and 0 <= reset["at"] - event["at"] <= CAUSE_WINDOW_S
     ]

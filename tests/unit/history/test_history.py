@@ -4,9 +4,11 @@
 from __future__ import annotations
 
 import errno
+import os
 import shutil
 from datetime import datetime, timedelta
 from ipaddress import ip_address
+from itertools import product
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -19,6 +21,8 @@ from pyxdp_gossip.agent.sessions.history import HistoryRecorder
 from pyxdp_gossip.cli.history import coverage_lines, format_time, parse_time
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import CloseReason, EventKind, EventRecord, ResetCause, reset_record
+from pyxdp_gossip.gossip.wire import codec
+from pyxdp_gossip.gossip.wire.messages import Anomaly, History
 from pyxdp_gossip.history import store
 from pyxdp_gossip.history.json_view import (
     CLOSE_REASON_NAMES,
@@ -470,3 +474,42 @@ def test_coverage_lists_hosts_with_a_short_history_or_no_reply() -> None:
 def test_time_out_of_range_does_not_break_the_timeline(seconds: float) -> None:
     assert format_time(seconds) == "9999-12-31 23:59:59.999"
     assert "host 1" in coverage_lines({"hosts": [{"host": 1, "begins": seconds}], "mute": []}, 0)[0]
+
+
+# ---- damaged files ----
+
+
+def query_as_peer(path: Path) -> list[Anomaly]:
+    """Returns the events of the reply, after encoding it and formatting them."""
+    ring, notify = SimpleNamespace(read=lambda _: b""), Mock()
+    recorder = HistoryRecorder(path, SERVICES, ring, ErrorThrottle(Mock()), notify)
+    recorder.on_query(Mock(question=Mock(client=CLIENT4, client_port=0, since_ms=0)), 0)
+    recorder.close()
+    found = notify.call_args.args[0]
+    codec._encode_history(History(1, 0, 1, found.begins_ms, tuple(found.events)))
+    format_timeline({"hosts": [{"host": 1, "events": map(anomaly_dict, found.events)}]}, str)
+    return found.events
+
+
+def test_peers_query_is_answered_whichever_byte_of_the_file_is_wrong(path: Path) -> None:
+    writer = HistoryWriter(path, SERVICES)
+    writer.append(record(host=0xFF00))
+    writer.close()
+    good = path.read_bytes()
+    for at, wrong in product(range(len(good)), b"q-\xff"):
+        path.with_suffix(".history.old").write_bytes(good[:at] + bytes([wrong]) + good[at + 1 :])
+        path.unlink()
+        query_as_peer(path)
+
+
+@pytest.mark.parametrize("time", ["-1", "1e30", "1e999", pytest.param("[" * 99_999, id="nested")])
+def test_damaged_older_file_costs_only_its_own_events(path: Path, time: str) -> None:
+    HistoryWriter(path, SERVICES).append(record(port=1))
+    path.with_suffix(".history.old").write_text(f'{{"begins_ms": {time}, "services": {{}}}}\n')
+    assert query_as_peer(path)[0].client_port == 1
+
+
+def test_search_reads_a_bounded_part_of_an_oversized_file(path: Path) -> None:
+    HistoryWriter(path, SERVICES).append(record(port=1))
+    os.truncate(path, 1 << 40)
+    assert [event.client_port for event in search(path, CLIENT4, since_ms=1).events] == [1]
