@@ -34,13 +34,16 @@ WELL_KNOWN_ADDRESSES: Final = (
 )
 
 
-QUERY: Final = re.compile(r"(?i)(https?://[^\s\"?]*\?)[^\s\"]*[^\s\"']")
-USERINFO: Final = re.compile(r"(?i)(https?://)[^\s\"?]*@")
+# Matches a URL's scheme, user and password, location, and query. Only the scheme is required, so
+# that no text is scanned twice.
+URL_PARTS: Final = re.compile(r"(?i)(https?://)([^\s\"?]*@)?([^\s\"?]*)(\?[^\s\"]*[^\s\"'])?")
 
 
 def without_tokens(text: str) -> str:
     """Returns the text with the user, the password and the query of each URL elided."""
-    return QUERY.sub(r"\1...", USERINFO.sub(r"\1...@", text))
+    return URL_PARTS.sub(
+        lambda url: url[1] + "...@" * bool(url[2]) + url[3] + "?..." * bool(url[4]), text
+    )
 
 
 class Anonymizer:

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from pyxdp_gossip.errors import ConfigError
 
+FRAME_MAX: Final = 65535 + 22  # The longest IP packet, plus an Ethernet header and two VLAN tags.
 LINE: Final = re.compile(
     r" *(?P<offset>(?P<prefix>0x)?[0-9a-fA-F]{3,8})(?P<colon>:?)(?P<rest>(?: .*)?)"
 )
@@ -134,6 +135,10 @@ def _frame(rows: Sequence[Row]) -> bytes:
     frame = last = b""
     width = 0
     for row, after in zip(rows, [*rows[1:], None], strict=True):
+        if row.position > FRAME_MAX:
+            raise ConfigError(
+                f"the dump reaches offset {row.offset}, expected a frame of 1 to {FRAME_MAX} bytes"
+            )
         if row.is_repeated and last:
             missing = max(0, row.position - len(frame))
             frame += (last * (missing // len(last) + 1))[:missing]

@@ -7,20 +7,21 @@ import base64
 import re
 from typing import Final
 
-from pyxdp_gossip.cli.replay.hex_dump import frames_of_dump
+from pyxdp_gossip.cli.replay.hex_dump import FRAME_MAX, frames_of_dump
 from pyxdp_gossip.cli.replay.link_layers import IPV4, IPV6, NO_ADDRESSES
 from pyxdp_gossip.errors import ConfigError
 
-FRAME_MAX: Final = 65535 + 22  # The longest IP packet, plus an Ethernet header and two VLAN tags.
 # Matches whitespace other than a newline, including the no-break and narrow spaces of web pages.
 BLANKS: Final = re.compile(r"[^\S\n]")
 # Matches invisible characters: the byte-order mark, the zero-width characters and the soft hyphen.
 INVISIBLE: Final = re.compile("[\ufeff\u200b-\u200d\u2060\u00ad]")
 SEPARATORS: Final = re.compile(r"[\s:.-]+")
-COMMENT: Final = re.compile(r"/\*.*?\*/|//[^\n]*", re.S)
+# The group matches a comment that never ends, so that the rest of the text is scanned only once.
+COMMENT: Final = re.compile(r"/\*.*?\*/|//[^\n]*|(/\*.*)", re.S)
 ARRAY: Final = re.compile(r"\{([^{}]*)\}")
 ARRAY_BYTE: Final = re.compile(r"0x([0-9a-fA-F]{1,2})(?![0-9a-fA-F])")
-STRING: Final = re.compile(r"""(["'])((?:\\.|(?!\1).)*)\1""", re.S)
+# The first group matches an escape outside a string, so that an escaped quote begins no string.
+STRING: Final = re.compile(r"""(\\.)|"((?:[^"\\]+|\\.)*+)"|'((?:[^'\\]+|\\.)*+)'""", re.S)
 BASE64: Final = re.compile(r"[A-Za-z0-9+/]{20,}={0,2}")
 ETHERNET: Final = {4: NO_ADDRESSES + IPV4, 6: NO_ADDRESSES + IPV6}
 TYPES: Final = (IPV4, IPV6, b"\x81\x00", b"\x88\xa8")
@@ -50,7 +51,10 @@ def _without_offsets(text: str) -> list[bytes]:
 
 def _escaped(text: str) -> bytes:
     """Parses a C or Python string literal like `"\\x02\\x00"`, which may be in several pieces."""
-    inside = "".join(found[2] for found in STRING.finditer(text)) or text.strip()
+    before, escape, _ = STRING.sub(r"\1", text).partition("\\x")
+    if escape and ("'" in before or '"' in before):
+        raise ConfigError("the byte string lacks its closing quote; paste all of it")
+    inside = "".join(found[2] or found[3] or "" for found in STRING.finditer(text)) or text.strip()
     try:
         return inside.encode("latin-1").decode("unicode_escape").encode("latin-1")
     except ValueError:
@@ -59,7 +63,7 @@ def _escaped(text: str) -> bytes:
 
 def _arrays(text: str) -> list[bytes]:
     """Parses each C array as one frame. A list of bytes without braces is also accepted."""
-    text = COMMENT.sub(" ", text)
+    text = COMMENT.sub(r" \1", text)
     frames = []
     for inside in ARRAY.findall(text) or [text]:
         words = re.split(r"[\s,;]+", inside.strip(" \n,;[]()"))

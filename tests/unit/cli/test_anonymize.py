@@ -121,3 +121,9 @@ def test_archive_hides_the_names_of_the_members_file(tmp_path, monkeypatch, list
     support.support_command.callback(config, anon=True, archive=archive)
     with tarfile.open(archive) as packed:
         assert re.fullmatch(rb"resolve name-\w{8}", packed.extractfile("support/log.txt").read())
+
+
+def test_long_texts_are_scanned_once() -> None:
+    """A pattern that starts again at each repetition would need hours for these."""
+    assert without_tokens(text := "http://" * 500_000) == text
+    assert support.MEMBER_WORD.findall("-" * 4_000_000 + " a")[-1] == "a"

@@ -166,3 +166,22 @@ def test_without_ethernet_headers_the_packets_are_the_same(tmp_path: Path) -> No
 def test_plain_hex_digits_are_not_mistaken_for_offsets(write: Callable[[bytes], str]) -> None:
     for frame in FRAMES:
         assert frames_of(write(frame)) == [frame]
+
+
+@pytest.mark.parametrize("quote", ["'", '"'])
+def test_byte_string_without_its_closing_quote_is_refused(quote: str) -> None:
+    with pytest.raises(ConfigError, match="lacks its closing quote"):
+        frames_of(f"b{quote}" + f"\\x02\\{quote}" * 500_000)
+
+
+def test_apostrophe_beside_a_byte_string_is_ignored() -> None:
+    assert frames_of("// It's a frame.\n\"" + "\\x02" * 54 + '"') == [b"\2" * 54]
+
+
+def test_comments_without_an_end_are_scanned_once() -> None:
+    assert frames_of("{0x02, /* two */ 0x03}" + "/* " * 1_000_000) == [b"\2\3"]
+
+
+def test_repeated_rows_are_not_expanded_beyond_the_longest_frame() -> None:
+    with pytest.raises(ConfigError, match="reaches offset 0fffffff"):
+        frames_of("00000000  00 01 02 03\n*\n0fffffff\n")
