@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
@@ -21,6 +21,8 @@ MEMBERS_MAX: Final = 256
 The length is limited because unicast gossip sends each datagram once per member.
 """
 
+NAME_MAX: Final = 253  # The longest host name (RFC 1035 section 2.3.4). No address is longer.
+
 _LABEL = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 # The last label must have a letter, or "10.8.0.300" would count as a name (RFC 1123 section 2.1).
 _NAME = re.compile(rf"({_LABEL}\.)*(?=[0-9-]*[A-Za-z_]){_LABEL}\.?")
@@ -28,7 +30,7 @@ _NAME = re.compile(rf"({_LABEL}\.)*(?=[0-9-]*[A-Za-z_]){_LABEL}\.?")
 
 def is_name(text: str) -> bool:
     """Returns whether the text is a valid host name. An IP address is not a name."""
-    return _NAME.fullmatch(text) is not None and len(text) <= 253
+    return len(text) <= NAME_MAX and _NAME.fullmatch(text) is not None
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,49 +47,66 @@ class MemberList:
         Raises:
             ValueError: an entry is invalid, or there are too many. The message gives the reason.
         """
-        addresses: dict[Address, None] = {}
-        names: dict[str, None] = {}
+        members: dict[Address | str, None] = {}
         for entry in entries:
-            address = _address(entry)
-            if address is not None:
-                addresses[address] = None
-            elif is_name(entry):
-                names[entry.rstrip(".").lower()] = None
-            else:
-                explain_address(entry)
-                hint = "; list each host's address without a prefix length" if "/" in entry else ""
-                raise ValueError(f"{entry!r} is not an IP address or a host name{hint}")
-        if (count := len(addresses) + len(names)) > MEMBERS_MAX:
-            raise ValueError(
-                f"{count} hosts are listed, but the limit is {MEMBERS_MAX}; list only some, "
-                "because the other hosts are discovered through them"
-            )
-        return cls(tuple(addresses), tuple(names))
+            members[_member(entry)] = None
+            if len(members) > MEMBERS_MAX:
+                raise ValueError(
+                    f"more hosts are listed than the limit of {MEMBERS_MAX}; list only some, "
+                    "because the other hosts are discovered through them"
+                )
+        addresses = tuple(member for member in members if not isinstance(member, str))
+        return cls(addresses, tuple(member for member in members if isinstance(member, str)))
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """Reads a file with one address or name per line, in which `#` starts a comment.
+        """Reads and parses a members file. Raises ConfigError, like `read_members` and `parse`."""
+        return cls.parse(read_members(path), path)
+
+    @classmethod
+    def parse(cls, text: str, path: Path) -> Self:
+        """Parses a file with one address or name per line, in which `#` starts a comment.
 
         Raises:
-            ConfigError: the file cannot be read, or a line is wrong. The message names the line.
+            ConfigError: a line is wrong, or exceeds the limit. The message names the line.
         """
+        number = 0
+
+        def entries() -> Iterator[str]:
+            nonlocal number
+            for line in text.splitlines():
+                number += 1
+                if entry := line.partition("#")[0].strip():
+                    yield entry
+
         try:
-            lines = read_text(path).splitlines()
-        except ConfigError as error:
-            raise ConfigError(f"[gossip] members_file {error}") from None
-        entries: dict[str, None] = {}
-        for number, line in enumerate(lines, 1):
-            entry = line.partition("#")[0].strip()
-            try:
-                cls.of([entry] if entry else [])
-            except ValueError as error:
-                raise ConfigError(f"{path}:{number}: {error}") from None
-            if entry:
-                entries[entry] = None
-        try:
-            return cls.of(entries)
+            return cls.of(entries())
         except ValueError as error:
-            raise ConfigError(f"{path}: {error}") from None
+            raise ConfigError(f"{path}:{number}: {error}") from None
+
+
+def read_members(path: Path) -> str:
+    """Returns the text of a members file, or raises ConfigError."""
+    try:
+        return read_text(path)
+    except ConfigError as error:
+        raise ConfigError(f"[gossip] members_file {error}") from None
+
+
+def _member(entry: str) -> Address | str:
+    """Returns an entry's address or normalized name. Raises ValueError if it is neither."""
+    if len(entry) > NAME_MAX:
+        raise ValueError(
+            f"an entry has {len(entry):,} characters, expected an IP address or a host name of at "
+            f"most {NAME_MAX}"
+        )
+    if (address := _address(entry)) is not None:
+        return address
+    if is_name(entry):
+        return entry.rstrip(".").lower()
+    explain_address(entry)
+    hint = "; list each host's address without a prefix length" if "/" in entry else ""
+    raise ValueError(f"{entry!r} is not an IP address or a host name{hint}")
 
 
 def _address(entry: str) -> Address | None:

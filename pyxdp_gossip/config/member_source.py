@@ -7,9 +7,10 @@ import os
 import socket
 from dataclasses import dataclass
 from ipaddress import ip_address
+from pathlib import Path
 
 from pyxdp_gossip.config.gossip import GossipConfig
-from pyxdp_gossip.config.member_list import MemberList
+from pyxdp_gossip.config.member_list import MemberList, read_members
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.session import Address
 
@@ -42,6 +43,7 @@ class MemberSource:
         self._configured = MemberList(gossip.members, gossip.member_names)
         self._file = gossip.members_file
         self._in_file = MemberList()
+        self._text = self._text_error = ""  # The file's last content, and what is wrong with it.
         self._version = version
         self._resolved: dict[str, tuple[Address, ...]] = {}
         self._unresolved: dict[str, str] = {}
@@ -59,12 +61,9 @@ class MemberSource:
         """
         errors: list[str] = []
         file_error = ""
-        if self._file:
-            try:
-                self._in_file = MemberList.load(self._file)
-            except ConfigError as error:
-                errors.append(str(error))
-                file_error = str(error) if os.path.exists(self._file) else ""
+        if self._file and (error := self._load(self._file)):
+            errors.append(error)
+            file_error = error if os.path.exists(self._file) else ""
         names = dict.fromkeys([*self._configured.names, *self._in_file.names])
         for name in names:
             if refresh_names or name not in self._resolved:
@@ -75,6 +74,20 @@ class MemberSource:
             addresses += self._resolved[name]
         of_version = (address for address in addresses if address.version == self._version)
         return ResolvedMembers(tuple(dict.fromkeys(of_version)), tuple(errors), file_error)
+
+    def _load(self, path: Path) -> str:
+        """Reads the file, and parses it if its content has changed. Returns its error, or ""."""
+        try:
+            text = read_members(path)
+        except ConfigError as error:
+            return str(error)
+        if text != self._text:
+            self._text, self._text_error = text, ""
+            try:
+                self._in_file = MemberList.parse(text, path)
+            except ConfigError as error:
+                self._text_error = str(error)
+        return self._text_error
 
     def _resolve(self, name: str) -> None:
         family = socket.AF_INET if self._version == 4 else socket.AF_INET6

@@ -8,13 +8,15 @@ from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from pyxdp_gossip.config import member_list
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.gossip import GossipConfig
 from pyxdp_gossip.config.member_list import MemberList
-from pyxdp_gossip.config.member_source import MemberSource
+from pyxdp_gossip.config.member_source import MemberSource, ResolvedMembers
 from pyxdp_gossip.errors import ConfigError
 
 ONE, TWO, SIX = map(ip_address, ("10.8.0.11", "10.8.0.12", "fd00::11"))
@@ -92,3 +94,24 @@ def test_members_are_kept_while_dns_and_the_file_are_unavailable(
 def test_member_names_are_resolved_through_etc_hosts() -> None:
     found = MemberSource(gossip(members=["localhost"]), 4).poll()
     assert found.addresses == (ip_address("127.0.0.1"),)
+
+
+def test_members_file_is_parsed_once_and_only_up_to_the_limit(tmp_path, monkeypatch):
+    path = tmp_path / "members"
+    source = MemberSource(replace(gossip(members=["10.8.0.11"]), members_file=path), 4)
+    monkeypatch.setattr(member_list, "ip_address", parse := Mock(wraps=ip_address))
+    path.write_text("10.8.0.12\n" * 300)
+    assert source.poll() == source.poll() == ResolvedMembers((ONE, TWO))
+    assert parse.call_count == 300
+    path.write_text("".join(f"{ONE + number}\n" for number in range(2000)))
+    found = source.poll()
+    assert (source.poll(), found.addresses, parse.call_count) == (found, (ONE, TWO), 300 + 257)
+    assert "members:257: more hosts are listed than the limit of 256" in found.file_error
+    path.write_text("")
+    assert source.poll() == ResolvedMembers((ONE,))
+
+
+def test_overlong_line_in_the_members_file_is_not_quoted(tmp_path):
+    (path := tmp_path / "members").write_text("a." * 2_000_000)
+    with pytest.raises(ConfigError, match=r"members:1: an entry has 4,000,000 characters.{,99}$"):
+        MemberList.load(path)
