@@ -12,7 +12,8 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import chain, groupby, product
+from ipaddress import ip_address
+from itertools import chain, filterfalse, product
 from operator import attrgetter
 from typing import Any, Final
 
@@ -25,14 +26,14 @@ from pyxdp_gossip.config.table_reader import TableReader
 from pyxdp_gossip.config.value_types import (
     FLAG,
     PORT,
-    PREFIXES,
+    PREFIX,
     ExplainedError,
     ValueType,
     choice,
     one_or_list,
 )
 from pyxdp_gossip.errors import ConfigError, abbreviate_list
-from pyxdp_gossip.session import PORT_MAX, Address, Forward, Prefix, Service, address_of
+from pyxdp_gossip.session import PORT_MAX, Forward, Prefix, Protocol, Service, address_of
 
 # The maximum number of services per host. Each host sends its whole list to every peer.
 SERVICES_MAX: Final = 4096
@@ -51,6 +52,8 @@ def _ports(value: object) -> range:
     return range(first, last + 1)
 
 
+# Even nested prefixes are fewer than twice their addresses.
+VIPS: Final = one_or_list(PREFIX, distinct_max=2 * SERVICES_MAX)
 PORTS: Final = one_or_list(
     ValueType(f'a port in 1..{PORT_MAX} or a range like "8000-8100"', _ports)
 )
@@ -58,7 +61,7 @@ PROTOCOLS: Final = one_or_list(choice("tcp", "udp"))
 SESSIONS: Final = choice("auto", "quic", "datagrams", "none")
 KEYS: Final = {
     "vip": Setting(
-        PREFIXES,
+        VIPS,
         'Virtual IP address, a prefix like "198.51.100.0/24", or a list of them.',
         example='"198.51.100.1"',
     ),
@@ -103,16 +106,79 @@ KEYS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class _Listing:
-    """One table's mention of a service.
-
-    Attributes:
-        width: the number of addresses in the table's narrowest prefix that contains the VIP.
-        options: the keys of OPTIONS that the table sets, with their values.
-    """
+    """One table, and the keys of OPTIONS that it sets, with their values."""
 
     table: TableReader
-    width: int
     options: Mapping[str, Any]
+
+
+class _Index:
+    """Finds the tables that list a service, without storing each pair of table and service.
+
+    Thousands of tables may each list thousands of services. A set of tables is therefore a bit mask
+    of their positions in `_listings`. The tables of a service are the intersection of those of its
+    VIP, its port and its protocol. A VIP is held packed, because that form is the fastest to hash.
+
+    Attributes:
+        services: the VIP, port and protocol of each service, in the file's order.
+    """
+
+    def __init__(self) -> None:
+        self.services: dict[tuple[bytes, int, Protocol], None] = {}
+        self._listings: list[_Listing] = []
+        self._vips: dict[Prefix, list[bytes]] = {}
+        self._prefixes: defaultdict[bytes, list[Prefix]] = defaultdict(list)
+        self._by_prefix: defaultdict[Prefix, int] = defaultdict(int)
+        self._by_port: defaultdict[int, int] = defaultdict(int)
+        self._by_protocol: defaultdict[Protocol, int] = defaultdict(int)
+        self._by_options: defaultdict[object, int] = defaultdict(int)
+
+    def add(self, table: TableReader, values: Mapping[str, Any]) -> None:
+        """Adds a table that has passed `_check`."""
+        bit = 1 << len(self._listings)
+        options = {name: values[name] for name in OPTIONS if table.has(name)}
+        self._listings.append(_Listing(table, options))
+        prefixes, protocols = dict.fromkeys(values["vip"]), dict.fromkeys(values["protocol"])
+        ports = list(_distinct_ports(values["port"]))
+        self._by_options[tuple(options.items())] |= bit
+        for prefix in prefixes:
+            self._by_prefix[prefix] |= bit
+        for port in ports:
+            self._by_port[port] |= bit
+        for protocol in protocols:
+            self._by_protocol[protocol] |= bit
+        vips = chain.from_iterable(self._vips_of(prefix, table) for prefix in prefixes)
+        listed = product(dict.fromkeys(vips), ports, protocols)
+        self.services |= dict.fromkeys(filterfalse(self.services.__contains__, listed))
+
+    def _vips_of(self, prefix: Prefix, table: TableReader) -> list[bytes]:
+        if prefix not in self._vips:
+            self._vips[prefix] = []
+            for vip in map(address_of, prefix):
+                if vip.is_multicast or vip.is_unspecified:
+                    raise table.error("vip", str(vip), "a unicast address that clients connect to")
+                self._vips[prefix].append(vip.packed)
+                self._prefixes[vip.packed].append(prefix)
+        return self._vips[prefix]
+
+    def levels(self, vip: bytes, port: int, protocol: Protocol) -> list[Iterator[_Listing]]:
+        """Groups a service's tables by their narrowest prefix with the VIP, the widest first."""
+        by_host_bits: defaultdict[int, int] = defaultdict(int)
+        for prefix in self._prefixes[vip]:
+            by_host_bits[prefix.max_prefixlen - prefix.prefixlen] |= self._by_prefix[prefix]
+        left, levels = self._by_port[port] & self._by_protocol[protocol], []
+        for host_bits in sorted(by_host_bits):
+            if tables := left & by_host_bits[host_bits]:
+                levels.append(self._with_distinct_options(tables))
+                left ^= tables
+        return levels[::-1]
+
+    def _with_distinct_options(self, tables: int) -> Iterator[_Listing]:
+        """Yields the tables in the file's order, without those that repeat earlier options."""
+        while tables:
+            listing = self._listings[(tables & -tables).bit_length() - 1]
+            yield listing
+            tables &= ~self._by_options[tuple(listing.options.items())]
 
 
 def read_services(tables: Sequence[TableReader], forward: Forward) -> tuple[Service, ...]:
@@ -124,24 +190,26 @@ def read_services(tables: Sequence[TableReader], forward: Forward) -> tuple[Serv
     Raises:
         ConfigError: a value is wrong, two tables disagree, or there are too many services.
     """
-    listings: defaultdict[Service, list[_Listing]] = defaultdict(list)
     # A template's loop may repeat a large table thousands of times. It is expanded only once.
-    distinct: dict[object, TableReader] = {}
+    distinct: dict[object, tuple[TableReader, dict[str, Any]]] = {}
     for table in tables:
-        distinct.setdefault((*table.values(KEYS).values(), *map(table.has, OPTIONS)), table)
-    for table in distinct.values():
-        for service, listing in _expand(table):
-            listings[service].append(listing)
-        if len(listings) > SERVICES_MAX:
-            raise _too_many(table, "with this entry, the file has", len(listings))
-    return tuple(_merge(service, found, forward) for service, found in listings.items())
+        values = table.values(KEYS)
+        distinct.setdefault((*values.values(), *map(table.has, OPTIONS)), (table, values))
+    index = _Index()
+    for table, values in distinct.values():
+        _check(table, values)
+        index.add(table, values)
+        if len(index.services) > SERVICES_MAX:
+            raise _too_many(table, "with this entry, the file has", len(index.services))
+    return tuple(
+        _merge(Service(ip_address(vip), port, protocol), index.levels(vip, port, protocol), forward)
+        for vip, port, protocol in index.services
+    )
 
 
-def _expand(table: TableReader) -> Iterator[tuple[Service, _Listing]]:
-    values = table.values(KEYS)
-    prefixes = dict.fromkeys(values["vip"])
-    port_ranges = dict.fromkeys(values["port"])
-    protocols = dict.fromkeys(values["protocol"])
+def _check(table: TableReader, values: Mapping[str, Any]) -> None:
+    """Raises ConfigError if a table's keys contradict each other, or it has too many services."""
+    prefixes, protocols = dict.fromkeys(values["vip"]), set(values["protocol"])
     for name in ("quic", "sessions"):
         if values[name] and "udp" not in protocols:
             raise table.reject(name, 'applies only to UDP, but `protocol` is "tcp"; remove the key')
@@ -149,21 +217,21 @@ def _expand(table: TableReader) -> Iterator[tuple[Service, _Listing]]:
         raise table.reject("check", '"tcp" cannot check a UDP service; use a URL or "none"')
     # Count the services before expanding anything, because a prefix such as a /64 has too many
     # addresses to expand.
-    count = _count(map(_numbers_of, prefixes)) * _count(port_ranges) * len(protocols)
+    count = _count(map(_numbers_of, prefixes)) * _count(values["port"]) * len(protocols)
     if count > SERVICES_MAX:
         vips = abbreviate_list(list(map(format_prefix, prefixes)))
         cause = f"{vips} with these ports and protocols expands to"
         raise _too_many(table, cause, count)
-    ports = dict.fromkeys(chain.from_iterable(port_ranges))
-    options = {name: values[name] for name in OPTIONS if table.has(name)}
-    widths: dict[Address, int] = {}
-    for prefix in prefixes:
-        for vip in map(address_of, prefix):
-            if vip.is_multicast or vip.is_unspecified:
-                raise table.error("vip", str(vip), "a unicast address that clients connect to")
-            widths[vip] = min(prefix.num_addresses, widths.get(vip, SERVICES_MAX))
-    for vip, port, protocol in product(widths, ports, protocols):
-        yield Service(vip, port, protocol), _Listing(table, widths[vip], options)
+
+
+def _distinct_ports(ranges: Iterable[range]) -> Iterator[int]:
+    """Yields each port of the ranges once, in their order, and skips overlaps in one step."""
+    is_seen = bytearray(PORT_MAX + 1)
+    for ports in ranges:
+        port = ports.start
+        while (port := is_seen.find(0, port, ports.stop)) >= 0:
+            is_seen[port] = 1
+            yield port
 
 
 def _numbers_of(prefix: Prefix) -> range:
@@ -186,13 +254,13 @@ def _too_many(table: TableReader, cause: str, count: int) -> ConfigError:
     return table.reject("vip", f"{cause} {count:,} services, {limit}")
 
 
-def _merge(service: Service, listings: Sequence[_Listing], forward: Forward) -> Service:
+def _merge(service: Service, levels: Iterable[Iterator[_Listing]], forward: Forward) -> Service:
     """Applies the options of all tables that list a service, from the widest prefix down."""
     inherited: dict[str, Any] = {}
-    by_width = attrgetter("width")
-    for _, equally_wide in groupby(sorted(listings, key=by_width, reverse=True), by_width):
-        first, *others = equally_wide
-        for other in others:
+    for equally_wide in levels:
+        first = next(equally_wide)
+        options = {**inherited, **first.options}
+        for other in equally_wide:
             merged, rival = (
                 _with_options(service, {**inherited, **listing.options}, forward)
                 for listing in (first, other)
@@ -200,8 +268,8 @@ def _merge(service: Service, listings: Sequence[_Listing], forward: Forward) -> 
             for name in OPTIONS:
                 if getattr(merged, name) != getattr(rival, name):
                     raise _disagreement(service, name, first, other)
-        for listing in (first, *others):
-            inherited |= listing.options
+            options |= other.options
+        inherited = options
     return _with_options(service, inherited, forward)
 
 

@@ -271,7 +271,7 @@ def test_list_of_ports_is_read_as_released(tmp_path: Path, ports: str) -> None:
 
 def test_repeated_table_is_expanded_once() -> None:
     repeated = [SERVICE | {"port": "1-4096"}] * 2000
-    with mock.patch.object(service, "_expand", wraps=service._expand) as expand:
+    with mock.patch.object(service, "_distinct_ports", wraps=service._distinct_ports) as expand:
         with pytest.raises(ConfigError, match=r"entry 2001.*4,097 services"):
             load(service=[*repeated, SERVICE | {"port": 5000}])
         assert expand.call_count == 2
