@@ -94,6 +94,11 @@ def printable(text: str) -> str:
     )
 
 
+def printable_line(text: str) -> str:
+    """Escapes newlines too, so that a file name or a value cannot pass for a line of output."""
+    return printable(text).replace("\n", "\\n")
+
+
 # These errors show that this process lacks descriptors or memory. They answer no query.
 SHORTAGES: Final = frozenset({EMFILE, ENFILE, ENOMEM, ENOBUFS})
 

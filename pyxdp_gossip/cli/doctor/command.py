@@ -21,7 +21,7 @@ from pyxdp_gossip.cli.options import (
     write_json,
 )
 from pyxdp_gossip.cli.output_files import check_outputs
-from pyxdp_gossip.errors import format_count, printable
+from pyxdp_gossip.errors import format_count, printable_line
 
 FILE = click.Path(path_type=Path)
 NO_CONFIG = (
@@ -57,7 +57,7 @@ def doctor_command(config: Path | None, interface: str | None, json_path: Path |
         if config is None and interface is None:
             click.echo(NO_CONFIG)
         for finding in findings:
-            click.echo(printable(str(finding)))
+            click.echo(printable_line(str(finding)))
         click.echo(", ".join(format_count(states[name], name) for name in ("problem", "warning")))
     if json_path:
         report = {

@@ -89,3 +89,20 @@ def test_config_check_warns_of_announce_without_services(path: Path) -> None:
     path.write_text(MINIMAL_TOML.partition("[[service]]")[0] + tables)
     done = check(path)
     assert (done.returncode, "withdraws every VIP" in done.stdout) == (0, True)
+
+
+def with_members_file(path: Path, name: str) -> Path:
+    path.write_text(f"[gossip]\ninsecure = true\nmembers_file = {json.dumps(name)}\n")
+    return path
+
+
+def test_config_check_reports_an_overlong_name_of_the_members_file(path: Path) -> None:
+    done = check(with_members_file(path, "m" * 5000))
+    assert done.returncode == 2
+    assert done.stderr.startswith("pyxdp-gossip: [gossip] members_file ")
+    assert done.stderr.endswith("cannot be read: File name too long\n")
+
+
+def test_newline_in_a_file_name_begins_no_line_of_config_check(path: Path) -> None:
+    done = check(with_members_file(path, "m\nfake").rename(path.with_name("pop\nfake")))
+    assert (done.stdout.count("\\nfake"), done.stdout.count("\nfake")) == (2, 0)
