@@ -131,3 +131,15 @@ def test_client_waits_at_a_full_backlog_until_its_limit(tmp_path):
         first.connect(str(path))
         with pytest.raises(HostError, match="did not answer"):
             send_request(path, "status", timeout_s=0.05)
+
+
+@pytest.mark.parametrize("length", [65536, 65537, 65536 + 16, 65537 + 16, 1 << 20])
+def test_no_part_of_an_overlong_request_is_executed(control: Path, length: int) -> None:
+    request = b'{"do": "status"}'
+    with socket.socket(socket.AF_UNIX) as client, client.makefile("rb") as replies:
+        client.connect(str(control))
+        client.sendall(request.rjust(length) + b"\n" + request + b"\n")
+        client.shutdown(socket.SHUT_WR)
+        first, second = replies
+    assert second == b'{"answer": 1}\n'
+    assert first == second if length == 65536 else b"longer than 65536 bytes" in first
