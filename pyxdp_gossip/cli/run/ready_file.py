@@ -87,7 +87,8 @@ def announce(ready_file: Path) -> None:
 def withdraw(ready_file: Path) -> None:
     """Removes the ready file, if it exists."""
     try:
-        ready_file.unlink(missing_ok=True)
+        if ready_file.exists():  # A read-only file system refuses to remove even a missing file.
+            ready_file.unlink(missing_ok=True)
     except OSError as error:
         fault = READY_FILE_STAYS.describe(path=ready_file, reason=error.strerror)
         raise HostError(str(fault)) from None

@@ -65,6 +65,31 @@ def test_agent_survives_a_read_only_run_folder(run_folder: AgentHost) -> None:
     assert host.attached() == []
 
 
+def test_drain_and_undrain_report_what_a_read_only_folder_keeps(run_folder: AgentHost) -> None:
+    host, folder = run_folder, str(run_folder.ready.parent)
+
+    def faults(mode: str, *words: str) -> list[str]:
+        command("mount", "-o", f"remount,{mode}", folder)
+        done = run_command(*words, "--config", str(host.config))
+        assert done.returncode == bool(done.stderr), done.stderr
+        return done.stderr.splitlines()
+
+    agent = host.start()
+    wait_for(host.ready.exists, "the ready file")
+    wait_for(lambda: answers(host.ready.with_name("control.sock")), "the control socket")
+    ready_file, drain_file = faults("ro", "drain", "--force", "--wait")
+    assert "may still be announced: Read-only file system" in ready_file
+    assert "a restart of the agent would end the drain" in drain_file
+    # The file system is full, but an empty file stores the drain too.
+    assert faults("rw", "drain") == []
+    assert not host.ready.exists()
+    assert faults("ro", "drain") == []
+    (drain_file,) = faults("ro", "undrain")
+    assert "would drain this host again" in drain_file
+    assert faults("rw", "undrain") == []
+    host.stop(agent)
+
+
 def test_control_socket_replaced_by_a_stale_file_is_recreated(
     lone_agent: AgentHost,
 ) -> None:
