@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pyxdp_gossip.gossip.membership.failure_detector import FailureDetector
 from pyxdp_gossip.gossip.membership.hello import HelloSender
 from pyxdp_gossip.gossip.replication.snapshot_server import SnapshotServer
-from pyxdp_gossip.gossip.sealing import Envelope
+from pyxdp_gossip.gossip.sealing import ForgottenError
 from pyxdp_gossip.gossip.state.context import Context
 from pyxdp_gossip.gossip.state.member import Incarnation, Member
 from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX, MemberTable
@@ -194,30 +194,28 @@ class ForgottenIncarnations:
     because it accepts a reply to any recent HELLO, which a forgotten incarnation may have sent.
     """
 
-    def __init__(
-        self, context: Context, envelope: Envelope, members: MemberTable, hellos: HelloSender
-    ) -> None:
+    def __init__(self, context: Context, members: MemberTable, hellos: HelloSender) -> None:
         self._own = context.incarnation
-        self._envelope = envelope
         self._members = members
         self._hellos = hellos
         self._limit = OncePerInterval(context.timing.hello_interval_ms * NS_PER_MS, MEMBERS_MAX)
         # The request numbers of the unanswered challenges, oldest first.
         self._requests: dict[Incarnation, int] = {}
 
-    def on_datagram(self, header: Header, data: bytes, endpoint: Endpoint, now: int) -> None:
-        """Handles a datagram that raised `ForgottenError`. Its sections are never applied."""
+    def on_datagram(self, refused: ForgottenError, endpoint: Endpoint, now: int) -> None:
+        """Handles a refused datagram. Its sections are never applied."""
+        header = refused.header
         member = self._members.get(header.sender)
         if member is not None and member.agent_is_running and str(member.address) == endpoint[0]:
             return  # Replays must not use up the HELLOs that the running agent replies to.
-        messages = self._envelope.peek(header, data)
+        messages = refused.messages()
         if not comes_from(None, messages, endpoint):
             return
         incarnation = Incarnation(header.sender, header.incarnation, header.salt)
         request = self._request_for(incarnation)
         if Welcome(request, self._own.host, self._own.number) in messages:
             del self._requests[incarnation]
-            self._envelope.resume_after(header)
+            refused.accept_later_datagrams()
         elif self._limit.allow(incarnation, now):
             self._hellos.challenge(endpoint, request, now)
 
