@@ -122,6 +122,7 @@ rules:
   - {apiGroups: [""], resources: [secrets], resourceNames: [pyxdp-gossip], verbs: [list, watch, patch]}
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [pyxdp-gossip], verbs: [get]}
+  - {apiGroups: [""], resources: [pods], verbs: [get]}
 ---
 # Source: pyxdp-gossip/templates/permissions.yaml
 apiVersion: rbac.authorization.k8s.io/v1

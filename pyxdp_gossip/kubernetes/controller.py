@@ -353,6 +353,8 @@ class Controller:
             async with asyncio.timeout(REMOVAL_TIMEOUT_S):
                 for failures in itertools.count():
                     try:
+                        if await removal.restarts_in_place(self._client, self._pod.name):
+                            break
                         leaves, withdraws = await removal.check(self._client, name, self._backends)
                         is_removed |= leaves
                         if withdraws:

@@ -85,6 +85,10 @@ class EndpointSlice(NamespacedResourceG, ApiObject):
     endpoints: list[Endpoint] | None = None
 
 
+class Pod(NamespacedResourceG, ApiObject):
+    _api_info = api_info(core_v1.Pod)
+
+
 class Secret(NamespacedResourceG, ApiObject):
     _api_info = api_info(core_v1.Secret)
     data: dict[str, str] | None = None

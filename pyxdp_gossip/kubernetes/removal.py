@@ -10,8 +10,8 @@ from lightkube import ApiError, AsyncClient
 
 from pyxdp_gossip.kubernetes import labels
 from pyxdp_gossip.kubernetes.desired import Backends
-from pyxdp_gossip.kubernetes.mirror import NAME, NOT_FOUND, UNAUTHORIZED
-from pyxdp_gossip.kubernetes.models import DaemonSet, Node, PodSpec, Taint, Toleration
+from pyxdp_gossip.kubernetes.mirror import FORBIDDEN, NAME, NOT_FOUND, UNAUTHORIZED
+from pyxdp_gossip.kubernetes.models import DaemonSet, Node, Pod, PodSpec, Taint, Toleration
 
 # These taints do not end the succession of agents. The DaemonSet controller tolerates them itself,
 # network-unavailable because the pod has hostNetwork (AddOrUpdateDaemonPodTolerations() in
@@ -29,6 +29,19 @@ CONDITION_TAINTS: Final = frozenset(
         "network-unavailable",
     )
 )
+
+
+async def restarts_in_place(client: AsyncClient, pod_name: str) -> bool:
+    """Returns whether the pod is known to stay, so that the kubelet starts its container again.
+
+    That happens after a failed liveness probe, even if a NoSchedule taint excludes new pods.
+    """
+    try:
+        return not (await client.get(Pod, pod_name)).metadata.deletionTimestamp
+    except ApiError as error:
+        if error.status.code not in (UNAUTHORIZED, FORBIDDEN, NOT_FOUND):
+            raise
+        return False
 
 
 async def check(

@@ -28,6 +28,7 @@ PLURALS = (
     "daemonsets",
     "events",
     "jobs",
+    "pods",
 )
 # A bookmark is an empty object, which still has the fields that the schema requires.
 BOOKMARKS = {"endpointslices": {"addressType": "", "endpoints": None, "ports": None}}

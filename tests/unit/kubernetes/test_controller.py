@@ -607,6 +607,14 @@ def test_agent_leaves_if_a_taint_excludes_its_successor(api, taint, toleration, 
     assert asyncio.run(check()) == (leaves, leaves)
 
 
+@pytest.mark.parametrize("deleted_at", [None, "2026-01-01T00:00:00Z"])
+def test_agent_on_a_tainted_node_leaves_only_with_its_pod(api, start, deleted_at) -> None:
+    made, _ = start()
+    api.put("nodes", "edge", {"spec": {"taints": [{"key": "tier", "effect": "NoSchedule"}]}})
+    api.put("pods", "agent", {"metadata": {"deletionTimestamp": deleted_at}})
+    assert made.leaves_for_good() == bool(deleted_at)
+
+
 def with_janitor(api: FakeApi, steps: Callable[[], None]) -> None:
     async def run() -> None:
         async with api.client() as client:
