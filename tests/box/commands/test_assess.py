@@ -6,7 +6,7 @@ from __future__ import annotations
 import json
 import time
 from ipaddress import ip_address
-from signal import SIGINT
+from signal import SIGHUP, SIGINT
 from typing import Any
 
 import pytest
@@ -65,6 +65,13 @@ def test_assess_counts_broken_tcp_connections(make_box: MakeBox, seed: int, ipv6
     assert sum(result["connections"] + result["others"] for result in found) == broken
     assert sum(len(result["changes"]) for result in found) >= 1
     assert not any(has_assess_filter(box, host) for host in box.host_ids)
+
+
+def test_assess_prints_its_result_when_its_terminal_hangs_up(make_box: MakeBox) -> None:
+    process = start_assess(box := make_box(hosts=1), 1, "--json")
+    process.wait_until(lambda: has_assess_filter(box, 1), "a filter")
+    assert process.stop(SIGHUP) == 0
+    assert json.loads(process.log_tail())["total"] == 0
 
 
 def test_assess_counts_broken_http3_connections(make_box: MakeBox) -> None:
