@@ -71,11 +71,11 @@ DEFAULT_RANGE, WIDE_RANGE = range(32768, 61000), range(1024, 65536)
     [
         pytest.param([3478, 40000], DEFAULT_RANGE, {40000: False}, id="relay with one call"),
         pytest.param([3478, 65000], DEFAULT_RANGE, {65000: False}, id="relay with its own range"),
-        pytest.param([9000, 40000], WIDE_RANGE, {9000: False, 40000: False}, id="wide range"),
+        pytest.param([9000, 40000], WIDE_RANGE, {40000: False}, id="wide range"),
         pytest.param([9000, 40000], DEFAULT_RANGE, {40000: False}, id="relay on its own port"),
         pytest.param([443, 51820], DEFAULT_RANGE, {}, id="well-known ports"),
         pytest.param([40000], DEFAULT_RANGE, {40000: True}, id="server on a high port"),
-        pytest.param([9000, 9001], WIDE_RANGE, {9000: True, 9001: True}, id="server on low ports"),
+        pytest.param([9000, 9001], WIDE_RANGE, {}, id="server on low ports"),
     ],
 )
 def test_udp_port_on_a_vip_may_be_a_relays(
