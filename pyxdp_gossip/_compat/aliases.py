@@ -1,8 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Keeps the module paths of earlier releases importable, because old code and pickles use them.
-
-Type checkers do not know the old paths. New code imports the public names from `pyxdp_gossip`.
-"""
+"""Resolves the module paths in stored pickles whose classes have moved since."""
 
 from __future__ import annotations
 
@@ -15,40 +12,34 @@ MOVED: Final = {
     "agent.interface_watch": "agent.network.interfaces",
     "agent.node_events": "api.events",
     "agent.queue_watch": "agent.network.rx_queues",
-    "bpf_object": "bpf.libbpf",
     "config_dataplane": "config.dataplane",
     "dataplane_settings": "forward.tunnel_receiver",
     "explanation": "forward.explanation",
     "features": "capabilities.report",
-    "forwarder": "forward.forwarder",
     "gossip.context": "gossip.state.context",
-    "gossip.messages": "gossip.wire.messages",
+    "gossip.messages": "api.members",
     "interface_watch": "agent.network.interfaces",
     "key_file": "config.key_file",
     "node_events": "api.events",
-    "popbox.demo": "cli.demo",
     "queue_watch": "agent.network.rx_queues",
     "quic_lb": "forward.quic_lb",
     "stats": "forward.stats",
     "templates": "forward.templates",
     "timing": "config.timing",
     "tunnel_receiver": "forward.tunnel_receiver",
-    "umem": "afxdp.umem",
-    "xsk": "afxdp.xsk",
+    "xsk": "afxdp.xsk_types",
     "xsk_types": "afxdp.xsk_types",
 }
 
 
 class MovedModule(ModuleType):
-    """Deprecated: an old module path. It imports the new one on first use, and forwards to it."""
+    """A former module path. It imports the current one on first use, and forwards to it."""
 
     def __getattr__(self, name: str) -> Any:
         # Tools that inspect every entry of sys.modules must not trigger the import.
-        if name.startswith("__") and name != "__all__":
+        if name.startswith("__"):
             raise AttributeError(name)
         module = importlib.import_module(f"pyxdp_gossip.{MOVED[self.__name__.partition('.')[2]]}")
-        if name == "__all__":
-            return [name for name in vars(module) if not name.startswith("_")]
         return getattr(module, name)
 
 
@@ -60,5 +51,4 @@ def register() -> None:
     """
     for name in MOVED:
         path = f"pyxdp_gossip.{name}"
-        docstring = f"Deprecated: this module is now pyxdp_gossip.{MOVED[name]}."
-        sys.modules.setdefault(path, MovedModule(path, docstring))
+        sys.modules.setdefault(path, MovedModule(path))
