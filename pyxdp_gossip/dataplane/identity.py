@@ -20,6 +20,7 @@ from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID, HOST_ID_MAX
 from pyxdp_gossip.config.text_file import read_text
 from pyxdp_gossip.dataplane.uplink_choice import read_id_file, underlay_address, with_interface
+from pyxdp_gossip.descriptors.atomic_file import write_atomically
 from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import ConfigError
 
@@ -56,9 +57,7 @@ def store_id(config: Config) -> None:
         if read_text(path) == text:
             return
     make_folder(path.parent)
-    temporary = path.with_name(f"{path.name}.{config.host.id}.new")
-    temporary.write_text(text)
-    temporary.replace(path)
+    write_atomically(path, text)
 
 
 def _machine(config: Config) -> dict[str, str]:

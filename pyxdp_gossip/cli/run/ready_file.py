@@ -11,6 +11,7 @@ from typing import Final
 from pyxdp_gossip.api.status import (
     ProblemStatus,
 )
+from pyxdp_gossip.descriptors.atomic_file import write_atomically
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.problems import READY_FILE, READY_FILE_STAYS
@@ -92,13 +93,3 @@ def withdraw(ready_file: Path) -> None:
     except OSError as error:
         fault = READY_FILE_STAYS.describe(path=ready_file, reason=error.strerror)
         raise HostError(str(fault)) from None
-
-
-def write_atomically(path: Path, text: str) -> None:
-    """Replaces the file atomically, so that a reader sees either the old or the whole new text."""
-    temporary = path.with_name(f"{path.name}.{os.getpid()}.tmp")
-    try:
-        temporary.write_text(text)
-        temporary.replace(path)
-    finally:
-        temporary.unlink(missing_ok=True)
