@@ -7,7 +7,7 @@ Each message is one line that suggests a remedy, and the command line prints it 
 from __future__ import annotations
 
 import contextlib
-from errno import EMFILE, ENFILE, ENOBUFS, ENOMEM
+import errno
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -99,8 +99,15 @@ def printable_line(text: str) -> str:
     return printable(text).replace("\n", "\\n")
 
 
-# These errors show that this process lacks descriptors or memory. They answer no query.
-SHORTAGES: Final = frozenset({EMFILE, ENFILE, ENOMEM, ENOBUFS})
+# These errors show that a resource of this host is exhausted. They answer no query.
+SHORTAGES: Final = {
+    errno.ENOMEM: "this host is out of memory",
+    errno.ENOBUFS: "this host is out of buffer space",
+    errno.ENOSPC: "the file system is full",
+    errno.EDQUOT: "the file system's quota is exceeded",
+    errno.EMFILE: "this process has no file descriptors left",
+    errno.ENFILE: "this host has no file descriptors left",
+}
 
 
 @contextlib.contextmanager

@@ -34,17 +34,10 @@ from typing import Final, NoReturn
 import click
 from click.shell_completion import CompletionItem
 
-from pyxdp_gossip.errors import GossipError, HostError, printable
+from pyxdp_gossip.errors import SHORTAGES, GossipError, HostError, printable
 from pyxdp_gossip.log.journal import prefix
 from pyxdp_gossip.release import VERSION
 
-SHORTAGES: Final = {
-    errno.ENOMEM: "this host is out of memory",
-    errno.ENOSPC: "the file system is full",
-    errno.EDQUOT: "the file system's quota is exceeded",
-    errno.EMFILE: "this process has no file descriptors left",
-    errno.ENFILE: "this host has no file descriptors left",
-}
 STDERR_TIMEOUT_S: Final = 5.0  # The longest wait for standard error to become writable.
 DONE, BAD_RESULT, NOT_STARTED = 0, 1, 2
 COMMANDS: Final = {
