@@ -14,7 +14,7 @@ import click
 
 from pyxdp_gossip.cli.control import agent_options, as_json, show
 from pyxdp_gossip.cli.status_view import local_time
-from pyxdp_gossip.control.client import find_socket, parse_client, send_request
+from pyxdp_gossip.control.client import client_fields, find_socket, send_request
 from pyxdp_gossip.history.timeline import format_timeline
 
 UNITS: Final = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
@@ -58,7 +58,7 @@ def history_command(
     were never forwarded and closed normally are not recorded. The exit status is 1 if nothing is
     recorded for the client.
     """
-    address, port = parse_client(client)
+    address, port = client_fields(client)
     since_s = since.timestamp() if since else 0
     found = send_request(
         find_socket(socket, config), "history", client=address, port=port, since=since_s
