@@ -8,16 +8,15 @@ import sys
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import click
 
 from pyxdp_gossip.cli.control import agent_options, as_json, show
+from pyxdp_gossip.cli.options import UNITS, parse_duration
 from pyxdp_gossip.cli.status_view import local_time
 from pyxdp_gossip.control.client import client_fields, find_socket, send_request
 from pyxdp_gossip.history.timeline import format_timeline
-
-UNITS: Final = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
 
 
 def parse_time(words: str) -> datetime:
@@ -31,10 +30,10 @@ def parse_time(words: str) -> datetime:
     if is_time_of_day:
         text = f"{now:%F} {text.zfill(8 if text.count(':') == 2 else 5)}"
     try:
-        if ago := re.fullmatch(r"(\d{1,6})([smhd])", text):
-            return now - timedelta(**{UNITS[ago[2]]: int(ago[1])})
+        if text[-1:] in UNITS:  # A bare number such as 1400 may be meant as a time of day.
+            return now - timedelta(seconds=parse_duration(text))
         moment = datetime.fromisoformat(text).astimezone().replace(tzinfo=None)
-    except (ValueError, OverflowError):
+    except (ValueError, OverflowError, click.BadParameter):
         forms = "14:00, 2026-05-17 14:00 or 30m"
         raise click.BadParameter(f"{words!r} is not a valid time; examples: {forms}") from None
     return moment - timedelta(days=1) if is_time_of_day and moment > now else moment

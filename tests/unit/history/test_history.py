@@ -447,12 +447,19 @@ def test_since_means_the_most_recent_occurrence_of_a_time() -> None:
     for text in ("00:00", "14:00", "9:30", "23:59:59"):
         assert timedelta() <= now - parse_time(text) <= timedelta(days=1, seconds=60)
     assert parse_time("2026-05-17 14:00") == datetime(2026, 5, 17, 14)
-    before, found, after = datetime.now(), parse_time("30m"), datetime.now()
-    assert before <= found + timedelta(minutes=30) <= after
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"), [("90s", 90), (" 30m ", 1800), ("024h", 86400), ("7d", 604800)]
+)
+def test_since_accepts_an_age(text: str, seconds: int) -> None:
+    before, found, after = datetime.now(), parse_time(text), datetime.now()
+    assert before <= found + timedelta(seconds=seconds) <= after
 
 
 NO_TIMES = (
     "", "noon", "25:00", "14:99", "5x", "2026-13-01", "0001-01-01", "999999d", "9" * 30,
+    "1400", "2pm",
 )  # fmt: skip
 
 
