@@ -8,6 +8,7 @@ derived from these descriptions.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, Final, NoReturn, TypeVar, dataclass_transform
@@ -120,19 +121,25 @@ def toml_of(value: object) -> str:
         return str(value)
     if isinstance(value, list | tuple):
         return f"[{', '.join(map(toml_of, value))}]"
-    return '"' + str(value).replace("\\", "\\\\").replace('"', '\\"') + '"'
+    if isinstance(value, Mapping):
+        return f"{{{', '.join(_pairs(value))}}}"
+    # TOML has JSON's escapes, except for surrogate pairs. It also forbids a literal DEL.
+    return json.dumps(str(value), ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
 def to_toml(tables: Mapping[str, Any]) -> str:
-    """Formats tables and arrays of tables as TOML.
-
-    The values are written as JSON, whose strings, numbers and booleans are also valid TOML.
-    """
+    """Formats tables and arrays of tables as TOML."""
     lines: list[str] = []
     for name, table in tables.items():
-        is_array = isinstance(table, list)
+        is_array, title = isinstance(table, list), _toml_key(name)
         for keys in table if is_array else [table]:
-            lines.append(f"[[{name}]]" if is_array else f"[{name}]")
-            for key, value in keys.items():
-                lines.append(f"{key} = {json.dumps(value, ensure_ascii=False, default=str)}")
+            lines += [f"[[{title}]]" if is_array else f"[{title}]", *_pairs(keys)]
     return "\n".join(lines) + "\n"
+
+
+def _pairs(table: Mapping[str, object]) -> list[str]:
+    return [f"{_toml_key(name)} = {toml_of(value)}" for name, value in table.items()]
+
+
+def _toml_key(name: str) -> str:
+    return name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else toml_of(name)

@@ -3,13 +3,13 @@
 
 from __future__ import annotations
 
-import json
 import socket
 from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.config.schema import toml_of
 from pyxdp_gossip.dataplane.programs import link_pins
 from pyxdp_gossip.dataplane.uplink_choice import automatic_uplink_conflict
 from pyxdp_gossip.errors import HostError
@@ -40,7 +40,7 @@ def advice_to_add(config: Config, names: Sequence[str], traffic: str) -> str:
         obstacle = "an interface was deleted"
     if obstacle:
         return f"make {traffic} use only {' or '.join(host.uplinks)}, because {obstacle}"
-    changes = [f"[host] interfaces = {json.dumps(wanted)} without `interface`"]
+    changes = [f"[host] interfaces = {toml_of(wanted)} without `interface`"]
     if host.address is None:
         changes.append("[host] address")
     if config.gossip.group:
