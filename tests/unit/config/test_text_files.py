@@ -18,7 +18,7 @@ import pytest
 from pyxdp_gossip import Config, ConfigError
 from pyxdp_gossip.cli.replay.session_file import SESSIONS_MAX, read_sessions
 from pyxdp_gossip.config.member_list import MemberList
-from pyxdp_gossip.config.text_file import CONFIG_MAX
+from pyxdp_gossip.config.text_file import CONFIG_MAX, decode
 from tests.unit.cli.golden_files import Commands, commands, golden_sessions, session_rows
 from tests.unit.config.sample_toml import MINIMAL_TOML
 
@@ -34,6 +34,8 @@ SAVED: dict[str, Callable[[str], bytes]] = {
     "UTF-16": lambda text: text.encode("utf-16"),
     "UTF-16, big-endian": lambda text: codecs.BOM_UTF16_BE + text.encode("utf-16-be"),
     "UTF-16 without a mark": lambda text: text.encode("utf-16-le"),
+    "UTF-16, big-endian without a mark": lambda text: text.encode("utf-16-be"),
+    "UTF-32": lambda text: text.encode("utf-32"),
     "no last line end": lambda text: text.rstrip("\n").encode(),
 }
 
@@ -49,9 +51,17 @@ def test_configuration_key_and_members_are_read_in_any_encoding(saved: str, tmp_
     assert len(MemberList.load(members).addresses + MemberList.load(members).names) == 2
 
 
+@pytest.mark.parametrize("saved", SAVED)
+@pytest.mark.parametrize("text", ["", "7", "#7", "#\n7", "\n\n7"])
+def test_very_short_file_is_read_in_any_encoding(text: str, saved: str) -> None:
+    assert decode(SAVED[saved](text), "file") == text
+
+
 @pytest.mark.parametrize(
     ("data", "said"),
     [
+        (codecs.BOM_UTF8 + b"#\n\xe9\n", "pop.toml:2: not valid UTF-8"),
+        ("#\n#".encode("utf-16")[:-1], "pop.toml:2: not valid UTF-16"),
         (CONFIG.replace("a POP", "caf\xe9").encode("latin-1"), "pop.toml:1: not valid UTF-8"),
         (CONFIG.replace('"eth0"', "\u201ceth0\u201d").encode(), "typographic quotation mark"),
         (CONFIG.replace("id = 3", "id\xa0= 3").encode(), "no-break space"),
