@@ -4,13 +4,13 @@
 from __future__ import annotations
 
 import os
+import re
 
 
 def release(text: str) -> tuple[int, int]:
     """Parses a kernel release such as "6.18.44-cloud" into (6, 18). Invalid text gives (0, 0)."""
-    major, _, rest = text.partition(".")
-    digits = rest[: len(rest) - len(rest.lstrip("0123456789"))]
-    return (int(major), int(digits)) if major.isdecimal() and digits else (0, 0)
+    found = re.match(r"(\d+)\.(\d+)", text)
+    return (int(found[1]), int(found[2])) if found else (0, 0)
 
 
 def running_release() -> tuple[int, int]:
