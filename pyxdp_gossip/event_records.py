@@ -136,7 +136,7 @@ class EventRecord(EventStruct):
     def reset_cause(self) -> int:
         """In a RESET record, the `ResetCause`, or 0 if none was recorded.
 
-        In the records of earlier releases, `seq` and `ack` are both 0, or are the numbers of the
+        In a stored record without a cause, `seq` and `ack` are both 0, or are the numbers of the
         client's segment.
         """
         return self.seq if self.ack == 0 and self.seq <= 0xFF else 0

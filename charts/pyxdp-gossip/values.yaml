@@ -27,8 +27,7 @@ podLabels: {}
 updateStrategy:
   type: RollingUpdate
 
-# Further agent settings as TOML; see docs/configuration.md. For example, with an MTU of 1500 and a
-# proxy that uses the host network:
+# Further agent settings as TOML; see docs/configuration.md. For example, with an MTU of 1500:
 #   config: |
 #     [dataplane]
 #     mss = "auto"

@@ -159,7 +159,7 @@ enum xg_event_kind {
 	 * there were no strays. */
 	XG_EVENT_ENDED = 10,
 	/* The client was reset. `host` is the owner in the table, or the host that the cause names,
-	 * or XG_HOST_UNOWNED. `ack` is 0. Earlier releases record neither host nor cause. */
+	 * or XG_HOST_UNOWNED. `ack` is 0. Stored histories may lack the host and the cause. */
 	XG_EVENT_RESET = 11,
 	XG_EVENT_CHANGE = 12,		/* The router's next hops changed. */
 	XG_EVENT_HOST_DOWN = 13,		/* `host` died or left. */

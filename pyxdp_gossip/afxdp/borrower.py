@@ -42,7 +42,7 @@ AGENT_WAIT_S: Final = 4.0
 RETRY_S: Final = 0.5
 # A borrower takes the hook back after this time without an agent, which would connect each second.
 RESTORE_S: Final = 2.0
-# The request for a borrower's proof. Borrowers of earlier releases show it as a refusal.
+# The request for a borrower's proof. Agents and borrowers of version 0.7.0 expect these bytes.
 SEND_PROOF: Final = b"run this process as root or as the agent's user"
 MESSAGE_MAX: Final = 256
 CREDENTIALS: Final = struct.Struct("3i")  # The pid, uid and gid in struct ucred.

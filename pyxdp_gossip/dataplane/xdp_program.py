@@ -51,7 +51,6 @@ class XdpProgram:
         self._config = settings.config.dataplane
         self._pins = settings.pins
         self._maps = maps
-        self._prefix = entry.PIN if len(settings.config.host.uplinks) == 1 else entry.PIN_OF_SEVERAL
 
     @property
     def _priority(self) -> int:
@@ -93,7 +92,7 @@ class XdpProgram:
             return link.set_entry(self._array_pin(link.ifindex), loaded)
 
     def _array_pin(self, ifindex: int) -> Path:
-        return self._pins / f"{self._prefix}{ifindex}"
+        return self._pins / f"{entry.PIN}{ifindex}"
 
     # ---- Attaching a new program ----
 

@@ -40,7 +40,7 @@ def anomaly_dict(event: Anomaly) -> dict[str, Any]:
     """Returns the anomaly's time in seconds since 1970, its name, and the fields of its kind.
 
     An unknown kind, close reason or cause, from a later release, gets its number as its name. A
-    reset that an earlier release recorded has neither a cause nor an owner.
+    reset in a stored history may have neither a cause nor an owner.
     """
     kind, number = event.kind, event.number
     found: dict[str, Any] = {"at": event.at_ms / 1000, "event": _name(NAMES, kind)}

@@ -21,7 +21,7 @@ SENT_ON: Final = {name for name, action in VERDICTS.items() if action == "tx"} -
 
 
 def _sent_on_by(host: int) -> int:
-    """Reads the pinned counters, which needs no agent. An earlier release's count as 0."""
+    """Reads the pinned counters, which needs no agent. Those of another layout count as 0."""
     pins = pins_of(host)
     with (
         suppress(AdoptionError),

@@ -87,7 +87,7 @@ def outer(flavour: Flavour, payload: Any, ends: tuple[Address, Address], *, tos:
           with_udp: bool = False, is_summed: bool = False) -> Any:  # fmt: skip
     """Returns the outer IP header, and a UDP header if needed, followed by `payload`.
 
-    Over IPv4 the UDP checksum is 0, as earlier releases send it, unless `is_summed` is set.
+    Over IPv4 the UDP checksum is 0, unless `is_summed` is set.
     """
     source, destination = map(str, ends)
     has_udp = with_udp or flavour.name != "ipip"

@@ -33,7 +33,7 @@ union closed_socket {
 		__u32 unacked : 8;	/* The data in flight in units of 64 KiB, rounded down. */
 		__u16 received;		/* The upper 16 bits of rcv_nxt. */
 		/* The inverted upper bits of the session's keyed hash. The word therefore never
-		 * counts as the session's accepted SYN, also not for earlier releases. */
+		 * counts as the session's accepted SYN. */
 		__u16 tag;
 	};
 	__u64 word;

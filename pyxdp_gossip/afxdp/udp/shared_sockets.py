@@ -113,9 +113,8 @@ class UdpFastPath:
     @cached_property
     def _table_index(self) -> int:
         """The flow table's place in the XDP program. It is unique, as a queue has one socket."""
-        if not (self._receive_path and (tables := self._receive_path.maps.get("tables"))):
-            raise HostError("a process of an earlier release has attached the XDP program")
-        index = BYPASS + 1 + self.sockets[0].queue
+        assert self._receive_path is not None
+        tables, index = self._receive_path.maps["tables"], BYPASS + 1 + self.sockets[0].queue
         tables.update(index.to_bytes(4, sys.byteorder), self._flows.fd.to_bytes(4, sys.byteorder))
         return index
 

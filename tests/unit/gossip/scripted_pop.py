@@ -226,8 +226,8 @@ class ScriptedPop(VirtualAgents):
     def _reply_to_query(self, host: ScriptedHost, wanted: SocketQueryWanted) -> None:
         """Simulates the reply of a peer's XDP program to a socket query.
 
-        A peer with an earlier release does not reply. The flood that precedes the query is also
-        simulated, so a running agent claims the session if it has an open socket for it.
+        The flood that precedes the query is also simulated, so a running agent claims the session
+        if it has an open socket for it.
         """
         target = self.hosts.get(str(wanted.address))
         lost = self.probe_lost(host.address, str(wanted.address))
