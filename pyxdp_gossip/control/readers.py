@@ -10,42 +10,28 @@ from __future__ import annotations
 
 import json
 import socket
-import threading
-import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import nullcontext
 from typing import Any, Final
 
 from pyxdp_gossip.control.client import READS
 from pyxdp_gossip.control.listener import has_hung_up
-from pyxdp_gossip.control.turns import REST_FACTOR
+from pyxdp_gossip.control.turns import QUEUE_SHARE
+from pyxdp_gossip.cpu_budget import CpuBudget
 from pyxdp_gossip.errors import ConfigError, GossipError
+from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
 REQUEST_MAX: Final = 1024  # The longest valid request has about 100 bytes.
 # This rest covers the work between the steps, such as system calls and the start of a thread.
-REST_MIN_S: Final = 0.0005
-REST_MAX_S: Final = 1.0  # A step that has waited for a frozen agent must not delay the next.
+REST_MIN_NS: Final = NS_PER_MS // 2
+REST_MAX_NS: Final = NS_PER_S  # A step that has waited for a frozen agent must not delay the next.
 
 
-class Throttle:
-    """Runs one step at a time, and rests after each in proportion to its duration by `clock`."""
+class Throttle(CpuBudget):
+    """Rests after every step, however short it was."""
 
-    def __init__(self, clock: Callable[[], float]) -> None:
-        self._clock = clock
-        self._lock = threading.Lock()
-        self._free_at = 0.0
-
-    @contextmanager
-    def step(self) -> Iterator[None]:
-        with self._lock:
-            if (rest_s := self._free_at - time.monotonic()) > 0:
-                time.sleep(rest_s)
-            began = self._clock()
-            try:
-                yield
-            finally:
-                rest_s = REST_MIN_S + REST_FACTOR * (self._clock() - began)
-                self._free_at = time.monotonic() + min(rest_s, REST_MAX_S)
+    def _rest_ns(self, cost_ns: int) -> int:
+        return min(REST_MIN_NS + super()._rest_ns(cost_ns), REST_MAX_NS)
 
 
 class Readers:
@@ -53,9 +39,9 @@ class Readers:
 
     def __init__(self, execute: Callable[[Mapping[str, Any]], Any]) -> None:
         self._execute = execute
-        self._gil = Throttle(time.thread_time)
+        self._gil = Throttle(QUEUE_SHARE)
         # Only "stats" runs in the agent's thread, whose time the caller's CPU clock would miss.
-        self._agent = Throttle(time.monotonic)
+        self._agent = Throttle(QUEUE_SHARE, counts_waits=True)
 
     def serve(self, client: socket.socket) -> None:
         """Replies to the requests of one connection."""
@@ -67,7 +53,7 @@ class Readers:
         rest = b""
         while len(rest) < REQUEST_MAX:
             received = client.recv(REQUEST_MAX - len(rest))
-            with self._gil.step():
+            with self._gil.turn():
                 *lines, rest = (rest + received).split(b"\n")
             yield from lines
             if not received:
@@ -76,7 +62,7 @@ class Readers:
             yield rest
 
     def _encode(self, reply: Mapping[str, Any]) -> bytes:
-        with self._gil.step():
+        with self._gil.turn():
             return json.dumps(reply).encode() + b"\n"
 
     def _reply(self, line: bytes, client: socket.socket) -> dict[str, Any]:
@@ -88,7 +74,7 @@ class Readers:
             text = f"permission denied; [control] readers may only request {', '.join(READS)}"
             return {"error": text, "invalid": False}
         try:
-            with self._agent.step() if request["do"] == "stats" else nullcontext():
+            with self._agent.turn() if request["do"] == "stats" else nullcontext():
                 return {} if has_hung_up(client) else {"answer": self._execute(request)}
         except ConfigError:
             return {"error": "an argument of the request is invalid", "invalid": True}

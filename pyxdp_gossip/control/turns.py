@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import sys
 import threading
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass, field
 from typing import Final
+
+from pyxdp_gossip.cpu_budget import CpuBudget
+from pyxdp_gossip.units import NS_PER_S
 
 # These requests give the agent work. Others, such as "state", run at once.
 QUEUED: Final = (
@@ -23,35 +24,23 @@ QUEUED: Final = (
 # The most requests of workers that may wait or run: a call and a reader of events for each of 256
 # workers, and half as many again.
 WORKERS_REQUESTS_MAX: Final = 768
-# A request that computes for longer than Python's switch interval delays the agent's thread at the
-# GIL. Its queue then rests for this many times its CPU time.
-REST_FACTOR: Final = 3
+QUEUE_SHARE: Final = 1 / 4  # The requests of one queue take at most this share of the time.
 
 
-@dataclass(slots=True)
-class Queue:
-    """The requests of one kind. The next may begin at `free_at`, by `time.monotonic()`."""
+class Queue(CpuBudget):
+    """The requests of one kind."""
 
-    lock: threading.Lock = field(default_factory=threading.Lock)
-    free_at: float = 0.0
-
-    @contextmanager
-    def turn(self) -> Iterator[None]:
-        with self.lock:
-            if (rest_s := self.free_at - time.monotonic()) > 0:
-                time.sleep(rest_s)
-            began = time.thread_time()
-            yield
-            if (used_s := time.thread_time() - began) > sys.getswitchinterval():
-                self.free_at = time.monotonic() + REST_FACTOR * used_s
+    def _rest_ns(self, cost_ns: int) -> int:
+        # A request within Python's switch interval does not delay the agent's thread at the GIL.
+        return super()._rest_ns(cost_ns) if cost_ns > sys.getswitchinterval() * NS_PER_S else 0
 
 
 class Turns:
     """Holds the queues of one control socket."""
 
     def __init__(self) -> None:
-        self._queues = {name: Queue() for name in QUEUED}
-        self._searches = Queue()  # A search of all ports takes far longer than that of one.
+        self._queues = {name: Queue(QUEUE_SHARE) for name in QUEUED}
+        self._searches = Queue(QUEUE_SHARE)  # Searching all ports takes far longer than one.
         self._places = threading.BoundedSemaphore(WORKERS_REQUESTS_MAX)
 
     @contextmanager

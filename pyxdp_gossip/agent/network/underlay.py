@@ -13,17 +13,17 @@ from pyxdp_gossip.agent.network.interfaces import InterfaceMonitor
 from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.agent.network.rx_queues import RxQueueMonitor
 from pyxdp_gossip.api.events import InterfaceState
+from pyxdp_gossip.cpu_budget import CpuBudget
 from pyxdp_gossip.dataplane.checks.faults import interfaces_down
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.log.adapter import ErrorThrottle
 from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Address
 
-REFRESH_SHARE: Final = 10
-"""After a refresh, the next one must wait this many times as long as the refresh took.
+REFRESH_SHARE: Final = 1 / 11
+"""Refreshes take at most this share of the agent's time, including their waits for the kernel.
 
-Refreshes thus use at most a tenth of the agent's time. The limit is needed because a routing daemon
-may change routes constantly, and each refresh looks up the route to every host of the POP.
+A routing daemon may change routes constantly, and each refresh looks up the route to every host.
 """
 # The combined size of the IP and UDP headers in bytes, without options, by IP version.
 IP_UDP_HEADERS: Final = {4: 28, 6: 48}
@@ -56,7 +56,7 @@ class Underlay:
         self._queues = queues
         self._routing = routing
         self._errors = errors
-        self._refresh_at = 0
+        self._budget = CpuBudget(REFRESH_SHARE, counts_waits=True)
         self._has_failed = False
         self.refreshes = 0
 
@@ -86,15 +86,13 @@ class Underlay:
 
     def may_refresh(self, now: int) -> bool:
         """Returns whether the rate limit allows another refresh; `now` is in ns."""
-        return now >= self._refresh_at
+        return self._budget.allows(now)
 
     def refresh(self) -> None:
         """Reads the interfaces and the routes from the kernel again."""
-        begin = time.monotonic_ns()
-        self._refresh()
+        with self._budget.spend(time.monotonic_ns()):
+            self._refresh()
         self.refreshes += 1
-        end = time.monotonic_ns()
-        self._refresh_at = end + REFRESH_SHARE * (end - begin)
 
     def _refresh(self) -> None:
         for queues in self._queues:

@@ -3,18 +3,18 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Set
 from contextlib import suppress
 from typing import Final
 
+from pyxdp_gossip.cpu_budget import CpuBudget
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.routes import host_routes
 from pyxdp_gossip.netlink.table_routes import diverted_prefixes
 from pyxdp_gossip.session import Address
 
-READ_SHARE: Final = 50
-"""After a read, the next one waits this many times the CPU time that it took.
+READ_SHARE: Final = 1 / 50
+"""Reads take at most this share of the agent's time.
 
 A host may have hundreds of policy tables, and a network that changes many times a second.
 """
@@ -32,7 +32,8 @@ class Diversions:
         self._vips: Set[Address] = frozenset()
         self._undiverted: frozenset[Address] = frozenset()
         self._is_current = True
-        self._read_at = self._next_read_at = 0
+        self._read_at = 0
+        self._budget = CpuBudget(READ_SHARE)
 
     def on_network_changed(self, vips: Set[Address]) -> None:
         """Makes the next query read the routes of these VIPs again."""
@@ -40,11 +41,9 @@ class Diversions:
 
     def undiverted(self, vips: Set[Address], now: int) -> frozenset[Address]:
         """Returns those of the VIPs that no such route was found to cover at the last read."""
-        if vips and not self._is_current and now >= self._next_read_at:
-            began = time.thread_time_ns()
-            with suppress(HostError, OSError):  # A later query tries again.
+        if vips and not self._is_current and self._budget.allows(now):
+            with self._budget.spend(now), suppress(HostError, OSError):  # A later query retries.
                 self._read(now)
-            self._next_read_at = now + READ_SHARE * (time.thread_time_ns() - began)
         return self._undiverted.intersection(vips)
 
     def known_at(self, now: int) -> int:

@@ -62,7 +62,7 @@ def longest(monkeypatch: pytest.MonkeyPatch) -> Counter[int]:
 
 @pytest.fixture
 def space(netns: Callable[[str], Namespace], monkeypatch: pytest.MonkeyPatch) -> Namespace:
-    monkeypatch.setattr(nat_rules, "SEARCH_SHARE", 0)
+    monkeypatch.setattr(nat_rules, "SEARCH_SHARE", 1)
     return netns("crowded")
 
 

@@ -7,7 +7,7 @@ from ipaddress import ip_address, ip_network
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-from pyxdp_gossip import netlink
+from pyxdp_gossip import cpu_budget, netlink
 from pyxdp_gossip.agent.serving import diversions, servers, serving
 from pyxdp_gossip.announce.facts import Peer
 from pyxdp_gossip.announce.policy import Route
@@ -127,5 +127,5 @@ class Pop:
         ]:
             monkeypatch.setattr(module, name, model)
         clock = SimpleNamespace(thread_time_ns=lambda: 0, monotonic_ns=lambda: self.now)
-        for module in (diversions, servers):
+        for module in (cpu_budget, servers):
             monkeypatch.setattr(module, "time", clock)

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from pyxdp_gossip import cpu_budget
 from pyxdp_gossip.agent.serving import servers
 from pyxdp_gossip.announce.debounce import LOST_AFTER_NS, Debouncer
 from pyxdp_gossip.announce.facts import Facts, ServiceFacts
@@ -90,7 +91,8 @@ def test_missing_listener_grows_older_only_with_the_readings_of_its_protocol(
 
     monkeypatch.setattr(servers, "listener_devices", listener_devices)
     monkeypatch.setattr(servers, "dnat_scope", DnatScope)
-    monkeypatch.setattr(servers, "time", SimpleNamespace(thread_time_ns=spent.total))
+    clock = SimpleNamespace(thread_time_ns=spent.total, monotonic_ns=spent.total)
+    monkeypatch.setattr(cpu_budget, "time", clock)
     services = {name: Service(HEALTHY.services[0].vip, 443, name) for name in ("tcp", "udp")}
     probe, debouncer = ServerProbe(services.values()), running()
     faulty = with_service(slot=probe.slots[services[protocol]], accepts=False)

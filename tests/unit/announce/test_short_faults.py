@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from pyxdp_gossip.agent.serving import diversions
+from pyxdp_gossip import cpu_budget
 from pyxdp_gossip.announce import debounce
 from tests.unit.announce.pop_model import DOWN, UP
 from tests.unit.announce.serving_model import STEP_NS, Pop
@@ -86,7 +86,7 @@ def test_model_finds_the_withdrawals_without_the_delay(monkeypatch):
 def test_policy_tables_are_read_only_where_needed_and_within_a_share_of_the_time(monkeypatch):
     things = [WAYS[way] | {"underlay address"} for way in ("address", "DNAT", "TPROXY")]
     pop = Pop(monkeypatch, things, STARTS[0])
-    diversions.time.thread_time_ns = count(step=2 * STEP_NS).__next__  # A read takes 0.1 s.
+    cpu_budget.time.thread_time_ns = count(step=2 * STEP_NS).__next__  # A read takes 0.1 s.
     for _ in range(80):
         for host in pop.hosts:
             host.things ^= {"neighbour"}

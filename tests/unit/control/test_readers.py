@@ -10,9 +10,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from pyxdp_gossip import cpu_budget
 from pyxdp_gossip.control import readers, server
 from pyxdp_gossip.control.client import readers_socket, send_request
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.units import NS_PER_S
 
 
 def test_readers_with_all_their_connections_lock_out_nobody_else(tmp_path, monkeypatch):
@@ -40,9 +42,10 @@ def clock(monkeypatch):
     fake = SimpleNamespace(
         sleep=lambda seconds: slept[get_ident()].append(seconds),
         monotonic=lambda: sum(slept[get_ident()]),
-        thread_time=lambda: 0,
+        monotonic_ns=lambda: round(fake.monotonic() * NS_PER_S),
+        thread_time_ns=lambda: 0,
     )
-    monkeypatch.setattr(readers, "time", fake)
+    monkeypatch.setattr(cpu_budget, "time", fake)
     return fake
 
 
@@ -59,7 +62,7 @@ def replies(data, execute):
 @pytest.mark.parametrize("line", [b"", b"\xff", b"[]", b'{"do": []}', b'{"do": "state"}'])
 def test_any_line_of_a_reader_is_rate_limited(line, clock):
     assert len(replies((line + b"\n") * 20, lambda _: 1)) == 20
-    assert clock.monotonic() >= 20 * readers.REST_MIN_S
+    assert clock.monotonic_ns() >= 20 * readers.REST_MIN_NS
 
 
 def test_readers_get_a_quarter_of_the_agents_thread(clock):

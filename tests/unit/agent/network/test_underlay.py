@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
+from pyxdp_gossip import cpu_budget
 from pyxdp_gossip.agent.network import underlay as module
 from pyxdp_gossip.agent.network.interfaces import InterfaceState
-from pyxdp_gossip.agent.network.underlay import REFRESH_SHARE, Underlay
+from pyxdp_gossip.agent.network.underlay import Underlay
 from pyxdp_gossip.log.adapter import ErrorThrottle
 
 REFRESH_NS = 20_000_000
@@ -32,6 +33,9 @@ class FakeNetwork:
     def monotonic_ns(self) -> int:
         return self.now
 
+    def thread_time_ns(self) -> int:
+        return 0  # A refresh only waits for the kernel.
+
     def check(self) -> bool:
         return True
 
@@ -44,6 +48,7 @@ class FakeNetwork:
 def ways(monkeypatch: pytest.MonkeyPatch) -> FakeNetwork:
     made = FakeNetwork()
     monkeypatch.setattr(module, "time", made)
+    monkeypatch.setattr(cpu_budget, "time", made)
     return made
 
 
@@ -62,7 +67,7 @@ def test_continuous_refreshes_use_a_tenth_of_the_time(
             underlay.refresh()
         else:
             ways.now += REFRESH_NS // 10
-    assert ways.refreshes == 110 // (REFRESH_SHARE + 1)
+    assert ways.refreshes == 10
 
 
 def test_refresh_is_polled_only_for_missing_routes_or_interfaces(
