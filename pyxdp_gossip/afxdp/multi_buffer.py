@@ -23,11 +23,18 @@ MultiBufferMode = bool | Literal["long"]
 # The kernel adds these bytes to the MTU before it compares the MTU with the buffer size: Ethernet,
 # two VLAN tags and the checksum (ETH_PAD_LEN in net/xdp/xsk_buff_pool.c, Linux 6.18.24).
 ETH_PAD_LEN: Final = 26
+# Earlier kernels drop a multi-buffer frame that is redirected to a socket, even if it would fit.
+SOCKETS_TAKE_MULTI_BUFFER_SINCE: Final = (6, 6)
 
 
 def fits_one_buffer(mtu: int, frame_size: int, whole_kib: bool = False) -> bool:
     """Returns whether a packet of this MTU fits into one UMEM frame of `frame_size` bytes."""
     return mtu + ETH_PAD_LEN <= frame_capacity(frame_size, whole_kib)
+
+
+def needs_multi_buffer_program(mtu: int) -> bool:
+    """Returns whether drivers may refuse a native program without multi-buffer support."""
+    return not fits_one_buffer(mtu, min(FRAME_SIZES))
 
 
 def frame_size_for(mtu: int, whole_kib: bool = False) -> int:

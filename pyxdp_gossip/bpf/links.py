@@ -157,38 +157,25 @@ def attach_xdp(
     ifindex: int,
     mode: str,
     hints: Mapping[int, str] = ATTACH_HINTS,
-) -> tuple[PinnedLink, str]:
-    """Attaches an XDP program, and prefers native mode if `mode` leaves the choice open.
+) -> PinnedLink:
+    """Attaches an XDP program in the mode "native" or "skb".
 
     Args:
         pin: The pin that keeps the program attached after this process exits, or None for no pin.
-        mode: "native", "skb" or "auto". "auto" tries native mode, and falls back to skb mode if the
-            driver rejects native mode for any reason.
-
-    Returns:
-        The link and the mode that was picked.
 
     Raises:
         KernelError: The kernel or the driver rejected the program.
         HostError: Another XDP program is already attached.
     """
     flags = {"native": lib.XDP_FLAGS_DRV_MODE, "skb": lib.XDP_FLAGS_SKB_MODE}
-    wanted = ("native", "skb") if mode == "auto" else (mode,)
-    for attempt in wanted:
-        try:
-            what = f"cannot attach XDP ({attempt})"
-            link = PinnedLink.create(
-                pin, program_fd, ifindex, lib.BPF_XDP, flags[attempt], what, hints
-            )
-        except KernelError as error:
-            if error.code in OCCUPIED_ERRNOS and attached_mode(ifindex):
-                text = f"{error}; currently attached: {attached_names(ifindex)}"
-                raise KernelError(text, error.code) from None
-            if attempt == wanted[-1]:
-                raise
-        else:
-            return link, attempt
-    raise AssertionError("the loop returns or raises")
+    try:
+        what = f"cannot attach XDP ({mode})"
+        return PinnedLink.create(pin, program_fd, ifindex, lib.BPF_XDP, flags[mode], what, hints)
+    except KernelError as error:
+        if error.code in OCCUPIED_ERRNOS and attached_mode(ifindex):
+            text = f"{error}; currently attached: {attached_names(ifindex)}"
+            raise KernelError(text, error.code) from None
+        raise
 
 
 def attached_names(ifindex: int) -> str:

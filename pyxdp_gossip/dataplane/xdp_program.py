@@ -3,12 +3,12 @@
 
 from __future__ import annotations
 
-import errno
 from contextlib import closing
+from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from pyxdp_gossip.bpf import dispatcher, libbpf, links
+from pyxdp_gossip.bpf import dispatcher, links
 from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.dataplane.maps.host_maps import PROGRAM, HostMaps
 from pyxdp_gossip.dataplane.programs import entry, link_pins
@@ -16,11 +16,9 @@ from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
 from pyxdp_gossip.dataplane.programs.entry import EntryLink
 from pyxdp_gossip.dataplane.programs.link_pins import XdpAttachment
 from pyxdp_gossip.dataplane.settings import ATTACH_MODES, DataplaneSettings
-from pyxdp_gossip.drivers.native_xdp import why_refused, would_crash
-from pyxdp_gossip.errors import HostError, KernelError
-from pyxdp_gossip.netlink import Link, xdp_ports
-
-NON_DRIVER_ERRNOS: Final = frozenset((errno.EPERM, errno.EACCES, errno.ENODEV))
+from pyxdp_gossip.drivers.attach_mode import attach_in_best_mode
+from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.netlink import Link
 
 
 class AttachResult(NamedTuple):
@@ -107,24 +105,9 @@ class XdpProgram:
         """
         if dispatcher_mode := dispatcher.mode_on(device.index):
             return self._join_dispatcher(device, dispatcher_mode)
-        wanted = ATTACH_MODES[self._config.mode]
-        if wanted == "skb":
-            return AttachResult(self._attach_in_mode(device, "skb"), "skb")
-        if why := would_crash((device, *xdp_ports(device)), libbpf.possible_cpus()):
-            if wanted == "native":
-                raise HostError(why)
-            return AttachResult(self._attach_in_mode(device, "skb"), "skb", why)
-        try:
-            return AttachResult(self._attach_in_mode(device, "native"), "native")
-        except KernelError as error:
-            if error.code in NON_DRIVER_ERRNOS:
-                raise
-            # `why_refused` repeats the native attach to get the driver's message. That only works
-            # while no generic program is attached.
-            why = why_refused(device, self._maps.redirect.program_fd(PROGRAM), error.code)
-            if wanted == "native":
-                raise HostError(f"{error}; {why}") from None
-        return AttachResult(self._attach_in_mode(device, "skb"), "skb", why)
+        wanted, fd = ATTACH_MODES[self._config.mode], self._maps.redirect.program_fd(PROGRAM)
+        attach = partial(self._attach_in_mode, device)
+        return AttachResult(*attach_in_best_mode(device, wanted, fd, attach))
 
     def _attach_in_mode(self, device: Link, mode: str) -> XdpAttachment:
         if self._config.run_priority is not None:

@@ -3,6 +3,7 @@
 
 Each module has tables that are keyed by driver name, and functions that derive advice from them.
 
+* `attach_mode.py` chooses between native and generic XDP.
 * `kernel_support.py` lists the first kernel release with each XDP feature.
 * `native_xdp.py` lists the settings that prevent native XDP.
 * `quirks.py` lists the side effects of attaching an XDP program.

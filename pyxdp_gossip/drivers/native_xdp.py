@@ -193,7 +193,7 @@ def remedy(link: Link, code: int = 0, ports: Sequence[Link] = ()) -> str:
             QUEUE_FOR_EACH_CPU[device.kind or ""].format(name=quote(device.name))
             for device in short
         ]
-    elif link.kind == "veth":
+    elif link.kind == "veth" and code != errno.ERANGE:  # ERANGE is about the peer's MTU.
         peer = veth_peer_of(link)
         commands = [f"{peer.command}ethtool -L {quote(peer.name)} tx {link.rx_queues}"]
     else:

@@ -86,9 +86,7 @@ def passing_program() -> contextlib.AbstractContextManager[None]:
     """
     program = BpfObject("redirect", multi_buffer="xg_redirect")
     index = socket.if_nametoindex(OUTSIDE)
-    return _closing(
-        program, attach_xdp(None, program.program_fd("xg_redirect"), index, "native")[0]
-    )
+    return _closing(program, attach_xdp(None, program.program_fd("xg_redirect"), index, "native"))
 
 
 def packet_socket() -> socket.socket:

@@ -132,9 +132,7 @@ def test_socket_joins_the_map_of_the_users_program(pair: Pair, near, form: str) 
     pin = mounts.ensure_bpffs(mounts.BPFFS) / f"{pair.far.name}-xsks"
     with closing(libbpf.BpfObject("xsk_all")) as own:
         xsks = own.maps["xsks"]
-        link, _ = pair.far.run(
-            links.attach_xdp, None, own.program_fd("xg_to_socket"), index, "native"
-        )
+        link = pair.far.run(links.attach_xdp, None, own.program_fd("xg_to_socket"), index, "native")
         xsks.pin(pin)
         given = {"map": xsks, "descriptor": xsks.fd, "pin": pin}[form]
         try:
