@@ -21,7 +21,6 @@ from typing import Final
 
 from tests.kernel.example_programs import is_idle
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
-from tools.paths import ROOT
 
 PARTS: Final = re.compile(r"^```(\w+)\n(.*?)^```|^(#+) ", re.MULTILINE | re.DOTALL)
 FILE_NAME: Final = re.compile(r"# (\w+\.(?:py|toml))\n")
@@ -98,7 +97,7 @@ class Command:
             self._process.kill()
 
 
-def follow(page: str, folder: Path, prefix: Sequence[str] = (), *, scripts: bool = False) -> int:
+def follow(page: Path, folder: Path, prefix: Sequence[str] = (), *, scripts: bool = False) -> int:
     """Runs a page in `folder`, and returns the number of commands whose output was compared.
 
     With `scripts`, the page's `sh` blocks run too.
@@ -111,7 +110,7 @@ def follow(page: str, folder: Path, prefix: Sequence[str] = (), *, scripts: bool
             servers.pop().finish()
 
     with ExitStack() as stack:
-        for language, block, heading in PARTS.findall((ROOT / page).read_text()):
+        for language, block, heading in PARTS.findall(page.read_text()):
             if heading:
                 stop_servers()
             elif name := FILE_NAME.match(block):

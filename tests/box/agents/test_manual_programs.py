@@ -16,6 +16,7 @@ from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.namespaces import inside
 from pyxdp_gossip.popbox.processes import python_command
 from tests.pages import code_blocks
+from tests.released.manuals import each_manual, tree_of
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 PORT = 4000
@@ -86,9 +87,9 @@ def host_of(client, number):
 
 
 @pytest.mark.slow
-@pytest.mark.linux61
-def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, key_file):
-    box, page = make_box(hosts=2, proxy="none"), "docs/python-udp.md"
+@each_manual(pytest.mark.linux61)
+def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, key_file, release):
+    box, page = make_box(hosts=2, proxy="none"), tree_of(release) / "docs/python-udp.md"
     servers = [start_program(box, host, key_file, page, page) for host in box.host_ids]
     for host in box.host_ids:
         peer_of(box, host)
@@ -117,15 +118,16 @@ def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, ke
 
 
 @pytest.mark.slow
-@pytest.mark.linux61
-def test_node_example_prints_its_events(make_box, key_file):
-    box = make_box(hosts=2, proxy="none")
-    program = start_program(box, 1, key_file, "docs/python-node.md", "README.md")
+@each_manual(pytest.mark.linux61)
+def test_node_example_prints_its_events(make_box, key_file, release):
+    box, tree = make_box(hosts=2, proxy="none"), tree_of(release)
+    program = start_program(box, 1, key_file, tree / "docs/python-node.md", tree / "README.md")
     program.wait_until(lambda: "Synced(" in program.log.read_text(), "an event", WAIT_TIMEOUT_S)
 
 
-def test_readme_node_prints_its_peer_and_a_counter(make_box, key_file):
-    box, page = make_box(hosts=2, proxy="none"), "README.md"
+@each_manual()
+def test_readme_node_prints_its_peer_and_a_counter(make_box, key_file, release):
+    box, page = make_box(hosts=2, proxy="none"), tree_of(release) / "README.md"
     program, _ = (start_program(box, host, key_file, page, page) for host in box.host_ids)
     output = f"host {peer_of(box, 1)['host']} is alive\nstrays forwarded: 0\n"
     program.wait_until(lambda: output in program.log.read_text(), "the output", WAIT_TIMEOUT_S)

@@ -16,6 +16,7 @@ from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.popbox.processes import python_command
 from tests.box.exporter import fetch, figures, start_export
 from tests.box.kept import KeepPop, MakeBox
+from tests.released.manuals import each_manual, tree_of
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
@@ -56,10 +57,12 @@ def test_export_keeps_serving_metrics_after_the_agent_dies(keep_pop: KeepPop) ->
 
 
 @pytest.mark.full
+@each_manual()
 def test_prometheus_scrapes_and_each_query_of_the_dashboard_has_data(
-    make_box: MakeBox, tmp_path: Path
+    make_box: MakeBox, tmp_path: Path, release: str | None
 ) -> None:
-    rules = EXAMPLES / "alerts.yml"
+    examples = tree_of(release) / EXAMPLES.relative_to(ROOT)
+    rules = examples / "alerts.yml"
     checked = subprocess.run(["promtool", "check", "rules", rules], capture_output=True, check=True)
     assert b"14 rules found" in checked.stdout
     box = make_box(hosts=2)
@@ -72,7 +75,7 @@ def test_prometheus_scrapes_and_each_query_of_the_dashboard_has_data(
     with Crowd(box, connections=20, seed=1) as crowd:
         crowd.wait_ready()
         box.set_next_hops([2])
-        panels = json.loads((EXAMPLES / "dashboard.json").read_text())["panels"]
+        panels = json.loads((examples / "dashboard.json").read_text())["panels"]
         for query in (target["expr"] for panel in panels for target in panel["targets"]):
             wait_for(lambda query=query: query_prometheus(box, query), f"data of {query}")
         assert wait_for(lambda: query_prometheus(box, "up == 1"), "a scrape")

@@ -12,10 +12,12 @@ import time
 import pytest
 
 from tests.pages import code_blocks
+from tests.released.build import PREVIOUS
+from tests.released.manuals import tree_of
 from tests.waiting import WAIT_TIMEOUT_S
 from tools.paths import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.linux61]
+pytestmark = pytest.mark.slow
 
 STEP = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?", re.M | re.S)
 """Matches a block of commands, and the block of output that directly follows it."""
@@ -37,11 +39,12 @@ $stock
 DONE = "-- the step has ended --\n"
 
 
-def steps():
+def steps(release):
     """Returns each block of commands with its output, in the order in which a reader types them."""
-    tutorial, heading, last = (ROOT / "docs/tutorial.md").read_text().partition("\n## 9. ")
+    docs = tree_of(release) / "docs"
+    tutorial, heading, last = (docs / "tutorial.md").read_text().partition("\n## 9. ")
     assert heading
-    return STEP.findall(tutorial + (ROOT / "docs/hand-off.md").read_text() + last)
+    return STEP.findall(tutorial + (docs / "hand-off.md").read_text() + last)
 
 
 def comparable(output):
@@ -64,9 +67,9 @@ def type_into(shell, commands, folder):
 
 
 @pytest.fixture
-def shell():
+def shell(release):
     """Opens the page's sandbox. If a step fails, the end of its input removes all that it holds."""
-    (sandbox, _), *_ = steps()
+    (sandbox, _), *_ = steps(release)
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     argv = shlex.split(sandbox.removeprefix("sudo ").replace("\\\n", ""))
     with subprocess.Popen(
@@ -76,11 +79,18 @@ def shell():
         process.kill()
 
 
-@pytest.mark.parametrize("has_firewall", [False, True])
-def test_tutorial_prints_what_its_page_shows(shell, tmp_path, has_firewall):
-    _, *typed, (leave, _) = steps()
+@pytest.mark.parametrize(
+    ("release", "has_firewall"),
+    [
+        pytest.param(None, False, marks=pytest.mark.linux61, id="current"),
+        pytest.param(None, True, marks=pytest.mark.linux61, id="current-firewall"),
+        pytest.param(PREVIOUS, True, id="released-firewall"),
+    ],
+)
+def test_tutorial_prints_what_its_page_shows(shell, tmp_path, release, has_firewall):
+    _, *typed, (leave, _) = steps(release)
     if has_firewall:
-        [rules] = code_blocks("docs/network.md", "nft")
+        [rules] = code_blocks(tree_of(release) / "docs/network.md", "nft")
         after_hosts = 1 + next(n for n, (text, _) in enumerate(typed) if "netns add host" in text)
         typed.insert(after_hosts, (f"for n in 1 2; do on host$n nft '{rules}'; done", ""))
     else:

@@ -16,14 +16,12 @@ import pytest
 from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.hand_off.pop import Pop
+from tests.released.build import PREVIOUS
+from tests.released.manuals import tree_of
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
-from tools.paths import ROOT
 
 pytestmark = pytest.mark.slow
 
-EXAMPLE = ROOT / "examples/asgi"
-README = (EXAMPLE / "README.md").read_text()
-SETTINGS = tomllib.loads(textwrap.dedent(re.search(r"```toml\n(.*?)```", README, re.S)[1]))
 KEEP_ALIVE = {"uvicorn": "--timeout-keep-alive=900", "gunicorn": "--keep-alive=900"}
 # The interpreter may be in root's home. Reading it gives no access to the control socket.
 CAPABILITIES = "+net_bind_service,+dac_read_search"
@@ -36,6 +34,17 @@ pyxdp-gossip() {{ {python} -m pyxdp_gossip "$@" --config {config}; }}
 systemctl() {{ touch {asked}; while [ -e {asked} ]; do sleep 0.1; done; }}
 . {script}
 """
+
+
+@pytest.fixture
+def example(request):
+    """Returns the example's folder. An indirect parameter selects that of a release."""
+    return tree_of(getattr(request, "param", None)) / "examples/asgi"
+
+
+def settings_of(example):
+    readme = (example / "README.md").read_text()
+    return tomllib.loads(textwrap.dedent(re.search(r"```toml\n(.*?)```", readme, re.S)[1]))
 
 
 def get(connection, path="/"):
@@ -53,19 +62,20 @@ def get_on(box, host, path):
             return None
 
 
-def serve(box, host, server):
-    words = re.search(rf"^ +({server} app:app.*)", README, re.M)[1].split()
-    env = ["env", "-C", str(EXAMPLE), f"POP_CONFIG={box.agent(host).config}"]
+def serve(box, host, example, server):
+    readme = (example / "README.md").read_text()
+    words = re.search(rf"^ +({server} app:app.*)", readme, re.M)[1].split()
+    env = ["env", "-C", str(example), f"POP_CONFIG={box.agent(host).config}"]
     argv = [*env, *UNPRIVILEGED, sys.executable, "-m", *words, KEEP_ALIVE[server]]
     return box.start_on_host(host, server, argv)
 
 
-def start(make_box, server):
+def start(make_box, example, server):
     """Starts the servers before any agent, and returns the POP and the server of host 1."""
     box = make_box(hosts=2, proxy="none")
     for host in box.host_ids:
         box.agent(host).configure()
-    servers = {host: serve(box, host, server) for host in box.host_ids}
+    servers = {host: serve(box, host, example, server) for host in box.host_ids}
     for host, process in servers.items():
         process.wait_until(lambda host=host: get_on(box, host, "/"), "a response")
     assert get_on(box, 1, "/health")[0] == 200
@@ -83,18 +93,25 @@ def connections_of_host_2(box, stack):
     return made
 
 
-@pytest.mark.parametrize("server", KEEP_ALIVE)
-def test_deployment_fails_no_new_connection_and_breaks_none_of_another_host(make_box, server):
-    pop, old = start(make_box, server)
+@pytest.mark.parametrize(
+    ("example", "server"),
+    [(None, "uvicorn"), (None, "gunicorn"), (PREVIOUS, "uvicorn")],
+    ids=["uvicorn", "gunicorn", "released"],
+    indirect=["example"],
+)
+def test_deployment_fails_no_new_connection_and_breaks_none_of_another_host(
+    make_box, example, server
+):
+    pop, old = start(make_box, example, server)
     box, hops = pop.box, cycle([[1], [1, 2], [2]])
-    pop.start_agents(**init_settings() | SETTINGS)
+    pop.start_agents(**init_settings() | settings_of(example))
     pop.wait_all_offer()
     asked, config = box.folder / "restart", box.agent(1).config
     script = SYSTEMD.format(
         python=shlex.quote(sys.executable),
         config=config,
         asked=asked,
-        script=shlex.quote(str(EXAMPLE / "deploy.sh")),
+        script=shlex.quote(str(example / "deploy.sh")),
     )
     with ExitStack() as stack:
         held = connections_of_host_2(box, stack)
@@ -112,7 +129,7 @@ def test_deployment_fails_no_new_connection_and_breaks_none_of_another_host(make
         wait_for(lambda: get_on(box, 1, "/health")[0] == 503, "the health endpoint")
         old.stop(signal.SIGTERM)
         assert not any(has_ended() for _ in range(3))
-        serve(box, 1, server)
+        serve(box, 1, example, server)
         asked.unlink()
         wait_for(has_ended, "the deployment's end")
         assert deploy.popen.returncode == 0, deploy.log_tail()
@@ -130,8 +147,8 @@ def test_deployment_fails_no_new_connection_and_breaks_none_of_another_host(make
     assert (last.returncode, pop.box.status(1)["draining"]) == (1, False)
 
 
-def test_deployment_without_agents_fails_both_kinds_of_connection(make_box):
-    pop, old = start(make_box, "uvicorn")
+def test_deployment_without_agents_fails_both_kinds_of_connection(make_box, example):
+    pop, old = start(make_box, example, "uvicorn")
     with ExitStack() as stack:
         held = connections_of_host_2(pop.box, stack)
         old.stop(signal.SIGTERM)

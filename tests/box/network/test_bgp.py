@@ -14,10 +14,11 @@ import pytest
 
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.bgp import TABLE, Bgp, host_config
-from tests.box.bgp_hosts import ANNOUNCE, EXAMPLES, VIPS, stop_proxy, wait_hops
+from tests.box.bgp_hosts import ANNOUNCE, VIPS, stop_proxy, wait_hops
 from tests.box.kept import MakeBox
 from tests.box.lab import LabBox
 from tests.box.traffic import Connection
+from tests.released.manuals import each_manual, tree_of
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -25,11 +26,12 @@ pytestmark = pytest.mark.slow
 LOCAL_ROUTE = "dev lo metric 2048"  # docs/bgp.md has the same.
 
 
-def pop(box: LabBox) -> Bgp:
+def pop(box: LabBox, release: str | None = None) -> Bgp:
     """Starts BIRD and the agents, and waits until all hosts are next hops of both VIPs."""
-    bgp = Bgp(box, (EXAMPLES / "bird-router.conf").read_text())
+    examples = tree_of(release) / "examples/bgp"
+    bgp = Bgp(box, (examples / "bird-router.conf").read_text())
     for host in box.host_ids:
-        bgp.start_host(host, (EXAMPLES / "bird.conf").read_text())
+        bgp.start_host(host, (examples / "bird.conf").read_text())
     box.start_agents(settings=ANNOUNCE)
     wait_hops(bgp, *box.host_ids)
     return bgp
@@ -108,9 +110,12 @@ def test_bgp_routes_follow_drain_death_and_return_of_a_host(make_box: MakeBox) -
     wait_hops(bgp, 2)
 
 
-def test_health_check_that_fails_on_all_hosts_withdraws_none(make_box: MakeBox) -> None:
+@each_manual()
+def test_health_check_that_fails_on_all_hosts_withdraws_none(
+    make_box: MakeBox, release: str | None
+) -> None:
     box = make_box(hosts=2)
-    bgp = pop(box)
+    bgp = pop(box, release)
     wrong = {**ANNOUNCE["announce"], "check": "http://127.0.0.1:9/health"}
     for host in box.host_ids:
         box.agent(host).configure({"announce": wrong})

@@ -13,8 +13,8 @@ from pathlib import Path
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.namespaces import call_inside
 from pyxdp_gossip.session import Service
+from tests.released.manuals import tree_of
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
-from tools.paths import ROOT
 
 
 def prepare_site(box, directors):
@@ -34,7 +34,9 @@ def prepare_site(box, directors):
 class Director(ExitStack):
     """A running director and its clients. Without `host`, it is the only one, on host 1."""
 
-    def __init__(self, box, *options, python=sys.executable, host=None, backends=(2,)):
+    def __init__(
+        self, box, *options, python=sys.executable, host=None, backends=(2,), release=None
+    ):
         super().__init__()
         if host is None:
             prepare_site(box, [host := 1])
@@ -43,7 +45,7 @@ class Director(ExitStack):
         service = str(Service.tcp(box.vip, box.port)).split()[1]
         words = ["eth0", names.host_address(host).ipv4, service, str(self._file), *options]
         # With -E, an installed wheel is used instead of the checkout.
-        self._argv = [python, "-E", str(ROOT / "examples/director.py"), *words]
+        self._argv = [python, "-E", str(tree_of(release) / "examples/director.py"), *words]
         self._start()
 
     def _start(self):

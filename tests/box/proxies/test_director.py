@@ -12,14 +12,19 @@ from pyxdp_gossip.popbox.namespaces import call_inside
 from tests.box.proxies.director import Director, backends_of, keep_connections
 from tests.box.proxies.director_soak import soak
 from tests.box.situations.traffic import background
+from tests.released.build import PREVIOUS
 from tests.waiting import wait_for
 
 IP_MTU = 14  # linux/in.h
 
 
-@pytest.mark.parametrize("ipv6", [False, True], ids=["IPv4", "IPv6"])
-def test_director_keeps_connections_while_the_backends_change(make_box, ipv6):
-    with Director(make_box(ipv6=ipv6)) as director:
+@pytest.mark.parametrize(
+    ("ipv6", "release"),
+    [(False, None), (True, None), pytest.param(False, PREVIOUS, marks=pytest.mark.slow)],
+    ids=["IPv4", "IPv6", "released"],
+)
+def test_director_keeps_connections_while_the_backends_change(make_box, ipv6, release):
+    with Director(make_box(ipv6=ipv6), release=release) as director:
         keep_connections(director)
 
 

@@ -13,6 +13,7 @@ from tests.kernel.example_programs import EXAMPLES, QUEUES, near_end
 from tests.kernel.xsk_link import FAR, make_pair
 from tests.pages import code_blocks
 from tests.python_pages import follow, run_script
+from tests.released.manuals import each_manual, tree_of
 from tests.waiting import WAIT_TIMEOUT_S
 
 # The pages use fixed names and the default paths, so each test gets its own. The namespaces end
@@ -25,30 +26,33 @@ ip link set lo up
 echo ready
 exec cat
 """
-TEST_LINK = next(block for block in code_blocks("docs/python.md", "sh") if "veth" in block)
-VETH_PAIR = code_blocks("docs/python-frames.md", "sh")[0]
 
 
 @pytest.fixture
-def machine(tmp_path):
+def machine(tmp_path, release):
     """Yields the prefix for commands on a machine that has only the links of the manual."""
+    docs = tree_of(release) / "docs"
+    test_link = next(block for block in code_blocks(docs / "python.md", "sh") if "veth" in block)
+    veth_pair = code_blocks(docs / "python-frames.md", "sh")[0]
     command = ["unshare", "--net", "--mount", "--propagation=private", "sh", "-ec", MACHINE]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdout.readline() == b"ready\n"
         prefix = ["nsenter", f"--target={holder.pid}", "--net", "--mount"]
-        run_script(TEST_LINK + VETH_PAIR, prefix, tmp_path)
+        run_script(test_link + veth_pair, prefix, tmp_path)
         yield prefix
 
 
 @pytest.mark.parametrize("topic", ["udp", "frames", pytest.param("node", marks=pytest.mark.slow)])
-@pytest.mark.linux61
-def test_python_page_shows_the_output_of_its_programs(machine, tmp_path, topic):
-    assert follow(f"docs/python-{topic}.md", tmp_path, machine) > 0
+@each_manual(pytest.mark.linux61)
+def test_python_page_shows_the_output_of_its_programs(machine, tmp_path, topic, release):
+    assert follow(tree_of(release) / f"docs/python-{topic}.md", tmp_path, machine) > 0
 
 
-def test_readme_forwarder_serves_each_queue_within_an_mtu_of_1500(netns):
+@each_manual()
+def test_readme_forwarder_serves_each_queue_within_an_mtu_of_1500(netns, release):
     pair = make_pair(netns, QUEUES)
-    command = [sys.executable, "-uc", code_blocks("README.md")[1].replace("eth0", FAR)]
+    program = code_blocks(tree_of(release) / "README.md")[1]
+    command = [sys.executable, "-uc", program.replace("eth0", FAR)]
     segment = (
         Ether(src="02:00:00:00:00:fe", dst="02:00:00:00:00:03")
         / IP(src="203.0.113.9", dst="198.51.100.1", flags="DF")
@@ -70,10 +74,12 @@ def test_readme_forwarder_serves_each_queue_within_an_mtu_of_1500(netns):
 
 
 @pytest.mark.slow
-def test_examples_readme_shows_the_output_of_its_commands(machine, tmp_path):
-    for program in EXAMPLES.glob("*.py"):
+@each_manual()
+def test_examples_readme_shows_the_output_of_its_commands(machine, tmp_path, release):
+    examples = tree_of(release) / "examples"
+    for program in examples.glob("*.py"):
         shutil.copy(program, tmp_path)
-    assert follow("examples/README.md", tmp_path, machine, scripts=True) > 0
+    assert follow(examples / "README.md", tmp_path, machine, scripts=True) > 0
 
 
 @pytest.mark.needs
