@@ -48,12 +48,11 @@ static __always_inline int close_reason_of(struct bpf_sock_ops *skops, __u32 old
 	}
 }
 
-/* Returns whether a close is recorded even for a session without strays. Resets by clients are
- * routine, so they matter only if other hosts forwarded the session's packets. */
+/* Returns whether a close is recorded even for a session without strays. Resets by clients and by
+ * the proxy are routine, so they matter only if other hosts forwarded the session's packets. */
 static __always_inline int is_anomaly(int reason)
 {
-	return reason != XG_END_BY_HOST && reason != XG_END_BY_CLIENT &&
-	       reason != XG_END_CLIENT_RESET;
+	return reason == XG_END_TIMEOUT || reason == XG_END_ABORTED;
 }
 
 /* Returns whether the client sent a reset because it no longer had the connection. A client that

@@ -166,12 +166,12 @@ def test_session_is_counted_at_its_first_stray_and_its_end_is_reported(
 
 
 @pytest.mark.parametrize(("end", "how"), ENDS, ids=[end.__name__ for end, _ in ENDS])
-def test_session_without_strays_is_reported_only_if_the_host_aborted_it(
+def test_session_without_strays_is_reported_only_if_it_was_killed(
     host: HostUnderTest, live: Connection, end: Callable[[Connection], None], how: int
 ) -> None:
     before = kept(host, live.family)
     end(live)
-    if how in (HOST_RESET, UNREAD, ABORTED):
+    if how == ABORTED:
         found = wait_for_close(host)
         assert (found.seq, found.host) == (how, NO_HOST)
     else:
@@ -217,10 +217,10 @@ def unreachable_client(live: Connection) -> Iterator[None]:
         live.outside.exec(f"nft delete table {table}")
 
 
-def test_timeout_of_a_session_with_strays_is_reported(
-    host: HostUnderTest, live: Connection
-) -> None:
-    stray(host, live)
+@pytest.mark.parametrize("has_strays", [True, False])
+def test_timeout_is_reported(host: HostUnderTest, live: Connection, has_strays: bool) -> None:
+    if has_strays:
+        stray(host, live)
     with unreachable_client(live):
         live.server.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 100)
         live.server.send(b"anybody there?")
