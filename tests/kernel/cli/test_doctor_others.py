@@ -8,10 +8,11 @@ from collections.abc import Callable
 
 import pytest
 
+from pyxdp_gossip.control.client import read_status
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.cases import full
-from tests.kernel.host_commands import lines
+from tests.kernel.host_commands import doctor, lines
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -36,7 +37,29 @@ def test_doctor_shows_the_problems_of_the_running_agent(hosts: nodes.Pair) -> No
     there.start_synced()
     wait_for(lambda: bool(lines(here, "others", "ok")), "the other host")
     there.namespace.ip(f"link set {DEVICE} down")
-    wait_for(lambda: "down on" in str(lines(there, "agent says", "warning")), "what it knows")
+    wait_for(lambda: "down on" in str(lines(there, "agent says", "problem")), "what it knows")
+
+
+def test_lost_vip_fails_doctor_only_on_its_host(hosts: nodes.Pair) -> None:
+    """With any DNAT rule, only the agent can distinguish a lost VIP from a translated one."""
+    here, there = hosts
+    for words in (
+        "add table ip other",
+        "add chain ip other pre { type nat hook prerouting priority dstnat ; }",
+        "add rule ip other pre ip daddr 192.0.2.99 dnat to 192.0.2.98",
+    ):
+        there.namespace.exec(f"nft {words}")
+    for host in hosts:
+        host.namespace.ip("addr add 198.51.100.1/32 dev lo")
+        host.namespace.ip("addr add 2001:db8:100::1/128 dev lo")
+        host.start_synced()
+    assert doctor(there).returncode == 0
+    there.namespace.ip("addr del 198.51.100.1/32 dev lo")
+    wait_for(lambda: "was removed" in str(lines(there, "agent says", "problem")), "the problem")
+    assert not lines(there, "vip", "problem")
+    socket = here.folder / "control.sock"
+    wait_for(lambda: "vip_gone" in str(read_status(socket)["pop_problems"]), "the gossip")
+    assert doctor(here).returncode == 0
 
 
 def test_doctor_shows_what_other_hosts_report_about_this_host(hosts: nodes.Pair) -> None:
