@@ -71,7 +71,6 @@ def test_invalid_timeout_is_refused(value):
         xg.RemoteNode(timeout_s=value)
 
 
-def test_member_state_is_a_json_value_and_prints_as_released():
-    state = xg.MemberState.ALIVE
-    assert json.dumps({2: state}) == '{"2": "alive"}'
-    assert str(state) == f"{state}" == "MemberState.ALIVE"
+@pytest.mark.parametrize("state", [*xg.MemberState, *xg.InterfaceState])
+def test_state_prints_as_its_json_value(state):
+    assert str(state) == f"{state}" == json.loads(json.dumps(state)) == state.name.lower()
