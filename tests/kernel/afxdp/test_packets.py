@@ -278,6 +278,21 @@ def test_each_queue_has_a_socket_and_one_loop_reads_them_all(
     assert attached(pair) is None
 
 
+@pytest.mark.parametrize(
+    ("queues", "frames", "each"),
+    [(16, None, 4096), (32, None, 2048), (64, None, 1024), (80, None, 1024), (32, 4096, 4096)],
+)
+def test_queues_share_128_mib_unless_frames_are_given(
+    netns: Callable[[str], Namespace], queues: int, frames: int | None, each: int
+) -> None:
+    pair = make_pair(netns, queues)
+    with pair.far.run(lambda: xg.XskSockets.open(FAR, frames=frames)) as sockets:
+        assert [socket._umem.size for socket in sockets] == [each * 2048] * queues
+        with opened(pair.near, NEAR, queue=queues - 1, receive=False) as near:
+            near.send([payload(number) for number in range(500)])
+        assert len(list(sockets.packets(QUIET_S))) == 500, "a program can hold this many"
+
+
 def attached(pair: Pair) -> str | None:
     return pair.far.run(lambda: links.attached_mode(netlink.link(FAR).index))
 
