@@ -3,18 +3,9 @@
 
 This file dispatches to the commands and reports their errors. `COMMANDS` maps each command to its
 module, which defines the command as `NAME_command`. A command with several files has a subpackage:
-`assess`, `doctor`, `export`, `replay`, `run` and `top`. The remaining files are:
+`assess`, `doctor`, `export`, `replay`, `run` and `top`.
 
-    config.py         the commands `config` and `keygen`
-    control.py        the commands that send a request to a running agent, such as `status`
     demo.py, detach.py, history.py, init.py, janitor.py, sim.py    the commands with these names
-    drain.py          the command `drain`, which works out when the proxy may stop
-    hardening.py      keeps secrets out of readable files and core dumps
-    options.py        the shared options `--config` and `--json`
-    output_files.py   refuses to overwrite an input, a key file or a configuration
-    proxy_ports.py    separates the proxy's ports from those of other programs, for `init`
-    status_view.py    formats the output of `status`
-    text_table.py     aligns the columns of tables
 """
 
 from __future__ import annotations

@@ -19,21 +19,4 @@ The data path has three parts with different lifetimes:
 Accordingly, `abandon()` stops the loops and leaves the programs attached, `close()` also frees the
 process's resources, and only `detach()` removes programs and pins. Only the agent writes the
 tables, from one thread. The programs, the loops and other processes read them without a lock.
-
-* `dataplane.py` defines `Dataplane`, which owns the life cycle and the parts for the other jobs.
-* `settings.py` derives the programs' settings from the configuration.
-* `uplink_choice.py` fills in this host's interfaces, and `identity.py` its id.
-* `uplink.py` describes an interface that receives client traffic.
-* `attachments.py` attaches, restores and detaches all programs.
-* `xdp_program.py` attaches the XDP program by a link or through libxdp's dispatcher.
-* `table_growth.py` enlarges a session table while packets flow.
-* `detach.py` removes the programs and pins that a killed agent left behind.
-* `live_tables.py` copies a running agent's tables for another process.
-* `live_explain.py` explains a frame's verdict from the live tables and sockets.
-* `runtime/` configures and queries the running programs.
-* `loops/` runs the AF_XDP loops.
-* `adoption/` takes over the previous agent's maps, or their contents.
-* `maps/` opens, pins, reads and writes the maps.
-* `programs/` attaches, pins and runs individual programs.
-* `checks/` finds host settings that break forwarding.
 """

@@ -11,18 +11,4 @@ frames, and returns verdicts and frames. A forwarder has session tables, owners 
 no sockets. It therefore assumes that this host's kernel has no socket for a session; the caller can
 override that assumption. Each verdict is named after its counter, and docs/decision-table.md lists
 the verdicts.
-
-    forwarder.py        forwards bursts of frames, and packs session keys and services
-    explanation.py      explains the steps that lead to one frame's verdict
-    live_steps.py       holds the text of the steps that only a running host has
-    hand_off.py         holds the rules by which new connections go to other hosts
-    stats.py            holds a snapshot of the counters
-    templates.py        builds header templates
-    encapsulation.py    defines the tunnel formats
-    tunnel.py           holds a POP's tunnel settings
-    tunnel_receiver.py  holds the addresses and cookies that decapsulation checks
-    query_frames.py     builds the frame that queries a kernel for a session's socket
-    control_messages.py builds and parses the payloads of probes and socket queries
-    quic_lb.py          encodes and decodes QUIC-LB connection ids
-    checksum.py         computes the Internet checksum
 """

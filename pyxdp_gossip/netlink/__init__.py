@@ -3,22 +3,6 @@
 
 Every function operates on the calling thread's network namespace. The commonly used functions,
 such as `link()` and `resolve()`, are exported here.
-
-* `socket.py` sends a request and reads its reply. `messages.py` packs and parses the messages.
-* `interfaces.py` queries interfaces and addresses, and `ethtool.py` drivers and offloads.
-* `flood_group.py` keeps an interface in the flood group, using `group_address.py`.
-* `device.py` queries a device's XDP features. `veth_peer.py` finds the peer of a veth.
-* `routes.py` resolves next hops and manages neighbours, using `route_messages.py`.
-* `table_routes.py` adds and removes the routes that a routing daemon announces.
-  `route_deletions.py` reports their deletion.
-* `monitor.py` reports changes of links, addresses, routes and neighbours.
-* `sock_diag.py`, `listeners.py` and `tcp_info.py` query sockets.
-* `conntrack.py` reports closed connections behind NAT. `nat_rules.py` detects DNAT rules, and
-  `dnat_match.py` parses them.
-* `unsupported_services.py` detects services behind IPVS or in another namespace.
-* `ipsec.py` detects IPsec policies.
-* `tc_filter.py` attaches a BPF program as a tc filter.
-* `socket_buffers.py` and `vrf.py` set socket options.
 """
 
 from pyxdp_gossip.netlink.conntrack import ConntrackListener, tracked_connections

@@ -31,13 +31,4 @@ that a `UdpSocket` receives need none. A datagram and its reply go through these
 Two further classes open and close these objects, and no datagram passes through them. A `Port` owns
 the `UdpPort` and its descriptors. A `UdpFastPath` owns what the ports of an interface share: the
 AF_XDP sockets with their `UdpQueues`, and the `UdpLeases`.
-
-    udp_filter.py     packs the maps of the XDP program
-    header_copier.py  attaches the tc program that copies the headers of replies
-    notifications.py  subscribes to the changes that end leases
-    shared_sockets.py opens an interface's AF_XDP sockets, which the ports of a process share
-    stack_sockets.py  binds the ordinary sockets of a `UdpSocket`
-    port.py           joins both paths of one port
-    transport.py      presents a port as an asyncio transport
-    endpoint.py       creates that transport, or the loop's own where AF_XDP cannot be right
 """
