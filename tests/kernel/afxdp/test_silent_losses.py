@@ -128,6 +128,16 @@ def test_check_bound_does_not_take_a_slow_reader_for_long_frames(pair):
             far.close()
 
 
+@pytest.mark.needs(linux="6.6")
+def test_slow_reader_of_jumbo_frames_is_advised_to_take_more_frames(pair):
+    set_mtu(pair, 9000)
+    with near_end(pair) as near, far_end(pair, frames=8) as far:
+        near.send([payload(0, 9000)] * 3)
+        until(lambda: far.statistics().lost == 2)
+        with pytest.warns(RuntimeWarning, match="too slowly"):
+            far.close()
+
+
 def test_check_bound_of_all_queues_makes_one_call_without_the_gil(pair):
     with (
         far_end(pair) as far,
