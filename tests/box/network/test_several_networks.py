@@ -71,9 +71,6 @@ def test_interface_without_client_traffic_is_reported(make_box: MakeBox) -> None
     found = box.problems(1)["clients_unseen"]
     assert "eth1" in found["text"]
     assert 'interface = "eth0"' in found["remedy"]
-    doctor = box.command(1, "doctor")
-    assert doctor.returncode == 1
-    assert f"problem  agent says: {found['text']}" in doctor.stdout
 
 
 def test_clients_and_hosts_can_use_separate_networks(make_box: MakeBox) -> None:

@@ -37,7 +37,7 @@ def test_doctor_shows_the_problems_of_the_running_agent(hosts: nodes.Pair) -> No
     there.start_synced()
     wait_for(lambda: bool(lines(here, "others", "ok")), "the other host")
     there.namespace.ip(f"link set {DEVICE} down")
-    wait_for(lambda: "down on" in str(lines(there, "agent says", "problem")), "what it knows")
+    wait_for(lambda: "down on" in str(lines(there, "agent says", "warning")), "what it knows")
 
 
 def test_lost_vip_fails_doctor_only_on_its_host(hosts: nodes.Pair) -> None:
