@@ -47,7 +47,7 @@ def test_wrong_line_is_reported_on_all_hosts_until_it_is_gone(hosts: nodes.Pair)
         host.start()
     wait_for(lambda: one.ready.exists() and two.ready.exists(), "both")
     assert reported() == []  # The second host has no file, which is allowed.
-    path.write_text(f"{two.address}\n10.8.0.13 {'x' * 2000}\n")
+    path.write_text(f"{two.address}\n10.8.0.13 {'x' * 240}\n")
     one.stays_ready_until(lambda: len(reported()) == 2)
     assert all("members:2: '10.8.0.13 x" in text for text in reported())
     path.write_text(f"{two.address}\n")
