@@ -30,11 +30,21 @@ struct xg_remaining {
  * The other places follow them, and `remaining` describes these. Both groups keep their order.
  * `remaining` must have `count` elements.
  *
+ * If `split` is NULL, a frame that needs fragments remains, and a segment that only cutting could
+ * send gets its ICMP error. Otherwise it has `count` elements, and such frames count as to be sent.
+ * Their places have a length of 0, and the same elements of `split` are for xg_send_fragments().
+ *
  * Returns 0, or -ERANGE if a place is not inside `memory`. Nothing is changed then, and
  * remaining[0].place is that place.
  */
 int xg_forward_in_place(struct xg_forwarder *forwarder, uint8_t *memory, size_t size,
 			struct xg_place *places, size_t count, struct xg_remaining *remaining,
-			size_t *sent);
+			struct xg_frame *split, size_t *sent);
+
+typedef void (*xg_frame_sink)(void *context, const uint8_t *data, uint32_t len);
+
+/* Passes each fragment of a frame to `sink`, which must copy it. */
+void xg_send_fragments(struct xg_forwarder *forwarder, struct xg_frame *frame, xg_frame_sink sink,
+		       void *context);
 
 #endif

@@ -28,7 +28,8 @@ struct xg_note {
 	 * of a tunnel packet. */
 	__u16 gap;
 	__u8 mark;		/* XG_MARK_* */
-	__u8 reserved[3];
+	__u8 path;		/* As in struct xg_packet. */
+	__u8 reserved[2];
 	__u16 ethertype_be;
 } XG_UNALIGNED;
 

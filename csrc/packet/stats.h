@@ -52,7 +52,7 @@
 	X(icmp_forwarded, TX, "An ICMP error, forwarded to the host that owns its session.") \
 	X(icmp_flooded, TX, "An ICMP error about an unknown session, sent to all hosts.") \
 	X(icmp_dropped, DROP, "An ICMP error for all hosts: rate-limited, or no multicast group.") \
-	X(fragmented, TX, "A packet that exceeded the tunnel's MTU and was sent in fragments.") \
+	X(fragmented, TX, "A packet over the tunnel's MTU, sent as TCP segments or fragments.") \
 	X(fragment_no_frames, DROP, "An oversized packet. AF_XDP had no buffers to fragment it.") \
 	X(too_big_answered, TX, "A packet over the tunnel's MTU. Its sender got an ICMP error.") \
 	X(too_big, DROP, "A packet over the tunnel's MTU. No ICMP error could be sent.") \

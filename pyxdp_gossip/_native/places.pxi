@@ -5,10 +5,18 @@ from cpython.buffer cimport PyBUF_FORMAT, PyBUF_ND, PyBuffer_Release, PyObject_G
 from libc.string cimport strlen
 
 
+cdef enum:
+    HANDLED_MAX = 256  # The most frames for one call of a `burst_handler`.
+
+ctypedef void (*frame_sink)(void *context, const u8 *data, u32 length) noexcept nogil
+
+
 # Through this struct, the loop in `rings` calls a forwarder in `core`. `call` moves the places of
-# the frames to send to the front of `words`, and returns their number.
+# the frames to send to the front of `words`, and returns their number. If such a place has a length
+# of 0, `split` takes its index, and passes the frames that replace it to `sink`.
 cdef struct burst_handler:
     size_t (*call)(void *context, u8 *memory, size_t size, u64 *words, size_t count) noexcept nogil
+    void (*split)(void *context, size_t index, frame_sink sink, void *sink_context) noexcept nogil
     void *context
 
 

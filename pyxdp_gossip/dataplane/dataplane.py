@@ -89,7 +89,7 @@ class Dataplane:
             maps, uplinks = self.maps, self.uplinks
             addresses = {adopted.host: adopted.address for adopted in adoption.hosts}
             self.program_config = config = ProgramConfig(settings, maps, uplinks, addresses)
-            self.peers = PeerMaps(maps, config, addresses)
+            self.peers = PeerMaps(maps, config, addresses, self.attachments.follow_path_mtus)
             self.xsk = XskControl(settings, maps, uplinks, self.attachments, config)
             self.reports = ProgramReports(lambda: self.settings, maps)
             self.queries = Queries(lambda: self.settings, maps, uplinks, config)

@@ -121,7 +121,7 @@ class CounterAttributes:
     icmp_dropped: Final[int]
     """An ICMP error for all hosts: rate-limited, or no multicast group. The frame is dropped."""
     fragmented: Final[int]
-    """A packet that exceeded the tunnel's MTU and was sent in fragments. The frame is sent."""
+    """A packet over the tunnel's MTU, sent as TCP segments or fragments. The frame is sent."""
     fragment_no_frames: Final[int]
     """An oversized packet. AF_XDP had no buffers to fragment it. The frame is dropped."""
     too_big_answered: Final[int]

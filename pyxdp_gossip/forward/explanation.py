@@ -311,7 +311,7 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     "fragmented": Wording(
         SIZE,
         "No, the packet has {value} bytes with tunnel headers, but the MTU is {bound}.",
-        "It is sent in fragments, which the owner's kernel reassembles.",
+        "It is sent in pieces: shorter segments for TCP, and IP fragments otherwise.",
     ),
     "too_big": Wording(
         SIZE,

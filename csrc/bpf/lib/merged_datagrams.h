@@ -20,90 +20,17 @@
 
 #include "bpf/lib/splitting.h"
 
-/* The CPUs share these buffers, because one for each CPU would take 40 MiB on a large server. */
-#define DATAGRAM_BUFFERS 16
 #define MERGED_DATAGRAMS_MAX 128	/* UDP_MAX_SEGMENTS of linux/udp.h */
-#define DATAGRAM_MASK 0x3fff		/* This is more than a jumbo frame holds. */
-#define SUM_STEP 512			/* bpf_csum_diff() takes no more before Linux 6.13. */
-#define PAST_UDP_HEADER 64		/* Each frame's UDP header begins before this offset. */
-
-struct datagram_buffer {
-	__u64 is_taken;
-	__u8 ip[XG_IPV6_LEN];
-	struct xg_udp udp;
-	__u8 has_unsent;	/* The skb holds a frame that is complete, but not sent yet. */
-	__u8 keeps_checksum;
-	/* The UDP header and all payloads. The verifier requires room for the longest datagram at
-	 * the highest offset. */
-	__u8 bytes[0x10000 + DATAGRAM_MASK + 1] __attribute__((aligned(8)));
-};
-
-struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, DATAGRAM_BUFFERS);
-	__type(key, __u32);
-	__type(value, struct datagram_buffer);
-} datagram_buffers SEC(".maps");
-
-/* Returns a buffer that no other CPU uses, or NULL if all are in use. */
-static __always_inline struct datagram_buffer *take_buffer(void)
-{
-	const __u32 cpu = bpf_get_smp_processor_id();
-
-	for (__u32 i = 0; i < DATAGRAM_BUFFERS; i++) {
-		__u32 index = (cpu + i) % DATAGRAM_BUFFERS;
-		struct datagram_buffer *buffer = bpf_map_lookup_elem(&datagram_buffers, &index);
-
-		if (buffer && !__sync_lock_test_and_set(&buffer->is_taken, 1))
-			return buffer;
-	}
-	return NULL;
-}
-
-/* An exchange is a full barrier, so the next CPU cannot write before this one has read. */
-static __always_inline void release_buffer(struct datagram_buffer *buffer)
-{
-	__sync_lock_test_and_set(&buffer->is_taken, 0);
-}
-
-/* Returns the sum of up to SUM_STEP bytes of the buffer. The body of each loop in this file is a
- * global function, so that the verifier checks it only once. */
-__noinline int sum_step(struct datagram_buffer *buffer, __u32 at, __u32 len)
-{
-	__u64 whole = len >= SUM_STEP ? SUM_STEP : len & ~3u;
-	const __u32 odd = len >= SUM_STEP ? 0 : len & 3;
-	__u8 *start, last[4] = {};
-
-	XG_BARRIER_VAR(whole);
-	if (!buffer || whole > SUM_STEP)
-		return 0;
-	start = buffer->bytes + XG_MASKED(at, 0xffff);
-	/* After a comparison of `whole + i`, Linux 6.12 would take `whole` for unbounded. */
-	for (__u32 i = 0; i < 3; i++)
-		if (i < odd)
-			last[i] = start[whole + i];
-	return sum_of(start, whole) + (last[0] << 8) + last[1] + (last[2] << 8);
-}
-
-/* Returns the one's-complement sum of `len` bytes of the buffer, in host order. */
-__noinline int sum_bytes(struct datagram_buffer *buffer, __u32 at, __u32 len)
-{
-	__u32 sum = 0;
-
-	for (__u32 done = 0; done <= DATAGRAM_MASK && done < len; done += SUM_STEP)
-		sum += sum_step(buffer, at + done, len - done);
-	return xg_fold(sum);
-}
 
 /* Sends the previous frame, and rewrites the skb into one that has the `len` bytes of the buffer at
  * `start + at`. They are a whole datagram, or a fragment of the one at `start`. Returns 0 on
  * success. `span` holds `at` in its upper half, and `len` in its lower half. */
 __noinline int write_piece(struct __sk_buff *skb, struct xg_packet *packet,
-			   struct datagram_buffer *buffer, __u32 start, __u32 span)
+			   struct packet_buffer *buffer, __u32 start, __u32 span)
 {
 	struct split_datagram *split = the_split_datagram();
 	/* Linux 6.1 learns only from such an addition that a length is not 0. */
-	const __u64 len = XG_MASKED(span - 1, DATAGRAM_MASK) + 1ull;
+	const __u64 len = XG_MASKED(span - 1, PIECE_MASK) + 1ull;
 	__u32 at = span >> 16, sum = UNSUMMED;
 	struct xg_template *tmpl;
 
@@ -123,7 +50,7 @@ __noinline int write_piece(struct __sk_buff *skb, struct xg_packet *packet,
 
 /* Writes a UDP header at `start`, over the end of the previous payload, which the skb already has.
  * Returns the id for the datagram's fragments, which is its checksum. */
-static __always_inline __u16 write_udp_header(struct datagram_buffer *buffer,
+static __always_inline __u16 write_udp_header(struct packet_buffer *buffer,
 					      const struct xg_packet *packet, __u32 start,
 					      __u32 len)
 {
@@ -142,7 +69,7 @@ static __always_inline __u16 write_udp_header(struct datagram_buffer *buffer,
 /* Sends the datagram of `len` bytes whose UDP header belongs at `start`, in fragments if it exceeds
  * the MTU. Returns the number of frames, or -1 on failure. */
 __noinline int send_datagram(struct __sk_buff *skb, struct xg_packet *packet,
-			     struct datagram_buffer *buffer, __u32 start, __u32 len)
+			     struct packet_buffer *buffer, __u32 start, __u32 len)
 {
 	struct split_datagram *split = the_split_datagram();
 	__u32 piece_len = len, frames = 0;
@@ -175,39 +102,17 @@ __noinline int send_datagram(struct __sk_buff *skb, struct xg_packet *packet,
 	return frames;
 }
 
-/* Turns a merged skb into one that the kernel sends as it is. Returns 0 on success.
- *
- * bpf_skb_change_tail() ends the segmentation offload. The checksum offload has no helper, but it
- * ends when the skb's start is pulled past the UDP header (skb_postpull_rcsum()). Before Linux
- * 6.1.4, that is noticed only by the next pull. Older kernels then refuse any change of the length,
- * because the transport header is in front of the skb's start (__bpf_skb_min_len()). There, the
- * bytes are put back. */
-static __always_inline long end_offloads(struct __sk_buff *skb)
-{
-	return bpf_skb_change_tail(skb, 4 * PAST_UDP_HEADER, 0) ||
-	       bpf_skb_adjust_room(skb, -PAST_UDP_HEADER, BPF_ADJ_ROOM_NET, 0) ||
-	       bpf_skb_adjust_room(skb, -PAST_UDP_HEADER, BPF_ADJ_ROOM_NET, 0) ||
-	       (bpf_skb_change_tail(skb, PAST_UDP_HEADER, 0) &&
-		bpf_skb_adjust_room(skb, 2 * PAST_UDP_HEADER, BPF_ADJ_ROOM_NET, 0));
-}
-
-static __always_inline int is_checksum_partial(struct __sk_buff *skb,
-					       const struct xg_packet *packet)
-{
-	return has_partial_checksum((void *)(long)skb->data, (void *)(long)skb->data_end, packet);
-}
-
 /* Sends all datagrams except the last frame, which stays in the skb. Returns whether any of them
  * was fragmented, or -1 on failure. */
 static __always_inline int send_from_buffer(struct __sk_buff *skb, struct xg_packet *packet,
-					    struct datagram_buffer *buffer)
+					    struct packet_buffer *buffer)
 {
-	const __u32 size = skb->gso_size ?: DATAGRAM_MASK - XG_UDP_LEN;
+	const __u32 size = skb->gso_size ?: PIECE_MASK - XG_UDP_LEN;
 	int is_fragmented = 0;
 	__u32 start = 0;
 	__u64 len;
 
-	if (segment_len(skb, packet) > DATAGRAM_MASK)
+	if (segment_len(skb, packet) > PIECE_MASK)
 		return -1;
 	buffer->keeps_checksum = !skb->gso_size && !is_checksum_partial(skb, packet);
 	len = XG_MASKED(XG_ETH_LEN + packet->ip_len - packet->l4_offset - 1, 0xffff) + 1ull;
@@ -234,7 +139,7 @@ __noinline enum xg_verdict send_datagrams(struct __sk_buff *skb, struct xg_packe
 	struct split_datagram *split = the_split_datagram();
 	struct merged_frame *frame = the_merged_frame();
 	const int has_several = skb->gso_size;
-	struct datagram_buffer *buffer;
+	struct packet_buffer *buffer;
 	struct xg_template *tmpl;
 	int is_fragmented;
 
@@ -257,6 +162,18 @@ __noinline enum xg_verdict send_datagrams(struct __sk_buff *skb, struct xg_packe
 	return is_fragmented ? XG_COUNT_fragmented : frame->verdict;
 }
 
+/* Returns whether a TCP packet must be cut here, and can be. The kernel shortens the segments of a
+ * merged packet by the outer headers, but by no more. */
+static __always_inline int needs_cut(struct __sk_buff *skb, const struct xg_packet *packet,
+				     const struct xg_template *tmpl)
+{
+	const __u32 len = segment_len(skb, packet);
+	struct xg_cut cut = {};
+
+	return (skb->gso_size ? len > tmpl->mtu : !exceeds_device_mtu(skb, len)) &&
+	       plan_cut_of_skb(skb, packet, xg_inner_mtu(tmpl), &cut);
+}
+
 /* Sends a frame that the XDP program has left to the tc program as merged. Returns the verdict. */
 static __always_inline enum xg_verdict send_merged(struct __sk_buff *skb,
 						   struct merged_frame *frame)
@@ -270,7 +187,12 @@ static __always_inline enum xg_verdict send_merged(struct __sk_buff *skb,
 	if (packet.protocol == XG_PROTO_UDP &&
 	    (segment_len(skb, &packet) > xg_inner_mtu(tmpl) || !is_checksum_partial(skb, &packet)))
 		return send_datagrams(skb, &packet);
-	return send_segments(skb, &packet, frame, tmpl);
+	if (!needs_cut(skb, &packet, tmpl))
+		return send_segments(skb, &packet, frame, tmpl);
+	if (remove_tags(skb, frame, tmpl) || parse_skb(skb, &packet) != XG_PARSE_OK)
+		return XG_COUNT_merged_lost;
+	packet.path = frame->path;
+	return send_cut(skb, &packet, tmpl, skb->gso_size || is_checksum_partial(skb, &packet));
 }
 
 #endif

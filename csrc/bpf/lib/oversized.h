@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
 /*
- * Chooses between fragmentation and an ICMP error for a packet that exceeds its path MTU.
+ * Has a packet that exceeds its path MTU sent in pieces, or else replies with an ICMP error.
  *
- * An XDP program cannot split one frame into two, so the AF_XDP loop does the fragmenting. If no
- * loop can, a UDP datagram is passed to the tc ingress program (splitting.h), because many QUIC
- * clients ignore the ICMP error. A note replaces its Ethernet header, so that neither GRO nor the
- * stack takes it. The note has a secret, because frames from the wire reach that program too. While
- * notes do not reach it, the clients get the ICMP error instead (filter_watch.h).
+ * Many clients never get such an error, or ignore it. But an XDP program cannot split one frame into
+ * two, so the AF_XDP loop cuts or fragments the packet. If no loop can, it is passed to the tc
+ * ingress program (cut_segments.h, splitting.h). A note replaces its Ethernet header, so that
+ * neither GRO nor the stack takes it. The note has a secret, because frames from the wire reach that
+ * program too. While notes do not reach it, the clients get the ICMP error (filter_watch.h).
  */
 #ifndef XG_BPF_OVERSIZED_H
 #define XG_BPF_OVERSIZED_H
@@ -32,6 +32,7 @@ static __noinline int redirect_with_note(struct xdp_md *ctx, const struct xg_pac
 		.destination_port_be = packet->destination_port_be,
 		.gap = (__u16)(packet->l3_offset - XG_ETH_LEN),
 		.mark = (__u8)mark,
+		.path = packet->path,
 		.ethertype_be = XG_BE16(XG_NOTE_ETHERTYPE),
 	};
 	void *data;
@@ -47,10 +48,12 @@ static __noinline int redirect_with_note(struct xdp_md *ctx, const struct xg_pac
 }
 
 struct split_note {
-	__u8 family : 3;	/* As the start of a MAC address, 4 and 6 are no group. */
-	__u8 device : 5;	/* The index into `unconfirmed_notes`. */
-	__u8 mark;
-	__u16 template_index;
+	__u32 is_group : 1;	/* This is 0, because the note begins like a MAC address. */
+	__u32 is_ipv6 : 1;
+	__u32 device : 5;	/* The index into `unconfirmed_notes`. */
+	__u32 path : 7;
+	__u32 mark : 8;
+	__u32 template_index : 10;
 	__u64 secret;
 	__u16 ethertype_be;
 } __attribute__((packed, aligned(2)));
@@ -62,24 +65,31 @@ static __always_inline __u64 split_secret(void)
 	return devices ? devices->split_secret : 0;
 }
 
-/* Prepares a datagram for the tc program. Returns true on success, and the program must then return
+/* Prepares a packet for the tc program. Returns true on success, and the program must then return
  * XDP_PASS. The function is global so that the verifier checks it once. */
 __noinline int leave_to_split(struct xdp_md *ctx, const struct xg_packet *packet, __u32 index,
-			      __u32 mark, __u32 mtu)
+			      __u32 mark)
 {
 	const __u32 device = ctx->ingress_ifindex % NOTE_DEVICES;
 	const __u64 secret = split_secret();
 	struct split_note *note;
 
-	if (!packet || !secret || !xg_may_split(packet, mtu) || !expect_note(device) ||
+	if (!packet || !secret || !expect_note(device) ||
 	    (packet->l3_offset > XG_ETH_LEN &&
 	     bpf_xdp_adjust_head(ctx, packet->l3_offset - XG_ETH_LEN)))
 		return 0;
 	note = (void *)(long)ctx->data;
 	if ((void *)(note + 1) <= (void *)(long)ctx->data_end)
-		*note = (struct split_note){ packet->family, device, mark, index, secret,
-					     XG_BE16(XG_NOTE_ETHERTYPE) };
+		*note = (struct split_note){ 0, packet->family == 6, device, packet->path, mark,
+					     index, secret, XG_BE16(XG_NOTE_ETHERTYPE) };
 	return 1;
+}
+
+/* The function is global so that the verifier checks it once. */
+__noinline int may_cut(struct xdp_md *ctx, const struct xg_packet *packet, __u32 mtu)
+{
+	return packet && xg_plan_cut((void *)(long)ctx->data + XG_MASKED(packet->l4_offset, 0x7ff),
+				     (void *)(long)ctx->data_end, packet, mtu).count;
 }
 
 /* Handles a packet that exceeds `mtu`, the size in bytes of the largest inner packet on its path.
@@ -88,12 +98,14 @@ static __always_inline enum xg_verdict handle_too_big(struct xdp_md *ctx,
 						      const struct xg_packet *packet, __u32 index,
 						      __u32 mark, __u32 mtu)
 {
+	const int is_cut = may_cut(ctx, packet, mtu);
 	void *l3 = (void *)(long)ctx->data + XG_MASKED(packet->l3_offset, 0x7ff);
 
-	if (xg_may_fragment(l3, (void *)(long)ctx->data_end, packet, mtu)) {
+	if (is_cut || xg_may_fragment(l3, (void *)(long)ctx->data_end, packet, mtu)) {
 		if (redirect_with_note(ctx, packet, index, mark))
 			return XG_REDIRECTED;
-		if (leave_to_split(ctx, packet, index, mark, mtu))
+		if ((is_cut || xg_may_split(packet, mtu)) &&
+		    leave_to_split(ctx, packet, index, mark))
 			return XG_LEFT_TO_FILTER;
 	}
 	return reply_too_big(ctx, packet, mtu);

@@ -9,8 +9,8 @@
 #ifndef XG_BPF_SPLITTING_H
 #define XG_BPF_SPLITTING_H
 
+#include "bpf/lib/cut_segments.h"
 #include "bpf/lib/oversized.h"
-#include "bpf/lib/segmentation.h"
 
 #define IPV6_HEADERS_LEN (XG_IPV6_LEN + XG_FRAGMENT_HEADER)
 #define UNSUMMED (1u << 31)	/* This stands for a sum if the outer UDP checksum stays 0. */
@@ -41,18 +41,6 @@ static __always_inline struct split_datagram *the_split_datagram(void)
 	__u32 zero = 0;
 
 	return bpf_map_lookup_elem(&split_datagrams, &zero);
-}
-
-/* Returns the one's-complement sum of `len` bytes, a multiple of 4, in host order. */
-static __always_inline __u32 sum_of(void *data, __u32 len)
-{
-	return XG_BE16(xg_fold(bpf_csum_diff(NULL, 0, data, len, 0)));
-}
-
-/* The prefix of a v4-mapped address adds 0xffff, which is zero in one's complement. */
-static __always_inline __u32 pseudo_header_sum(const struct xg_packet *packet, __u32 udp_len)
-{
-	return sum_of((void *)packet->source_be, 32) + udp_len + XG_PROTO_UDP;
 }
 
 /* Writes the outer headers and the IP header in front of `len` bytes of the datagram, whose sum is
@@ -171,17 +159,27 @@ __noinline enum xg_verdict send_split(struct __sk_buff *skb, struct xg_packet *p
 /* Handles a frame with a note's EtherType. Returns XG_NO_VERDICT if it is from the wire. */
 static __always_inline enum xg_verdict split_if_noted(struct __sk_buff *skb)
 {
+	struct merged_frame *frame = the_merged_frame();
 	struct xg_packet packet = {};
 	struct split_note note;
+	__u32 index;
 
 	if (bpf_skb_load_bytes(skb, 0, &note, sizeof(note)) || note.secret != split_secret() ||
-	    !note.secret || bpf_skb_pull_data(skb, skb->len) ||
-	    bpf_skb_store_bytes(skb, MACS_LEN, &(__u16){ XG_BE16(note.family == 4 ?
-				XG_ETHERTYPE_IPV4 : XG_ETHERTYPE_IPV6) }, sizeof(__u16), 0) ||
+	    !note.secret || !frame || bpf_skb_pull_data(skb, skb->len) ||
+	    bpf_skb_store_bytes(skb, MACS_LEN, &(__u16){ XG_BE16(note.is_ipv6 ?
+				XG_ETHERTYPE_IPV6 : XG_ETHERTYPE_IPV4) }, sizeof(__u16), 0) ||
 	    parse_skb(skb, &packet) != XG_PARSE_OK)
 		return XG_NO_VERDICT;
 	confirm_note(note.device);
-	return send_split(skb, &packet, note.template_index, note.mark);
+	index = note.template_index;
+	if (packet.protocol == XG_PROTO_UDP)
+		return send_split(skb, &packet, index, note.mark);
+	packet.path = note.path;
+	frame->mark = note.mark;
+	/* A tag that the NIC has stripped is removed, because the template has its own. */
+	if (bpf_skb_vlan_pop(skb))
+		return XG_COUNT_too_big;
+	return send_cut(skb, &packet, bpf_map_lookup_elem(&templates, &index), 0);
 }
 
 #endif

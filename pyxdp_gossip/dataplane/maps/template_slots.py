@@ -8,6 +8,7 @@ from typing import Final
 
 from pyxdp_gossip._native import TEMPLATES, TemplateStruct
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.forward.encapsulation import CLIENT_MTU
 from pyxdp_gossip.forward.templates import HeaderTemplate
 
 FLOOD: Final = -1
@@ -34,12 +35,23 @@ class TemplateSlots:
         self._free = list(range(TEMPLATES - 1, -1, -1))
         self._retired: list[int] = []
         self._generation = 0
+        self._narrow: set[int] = set()  # The hosts whose tunnel has no room for a full-size packet.
 
     def take_over(self, slots: Mapping[int, int]) -> None:
         """Adopts the slots that the previous agent published, given by host id."""
-        self._by_host = dict(slots)
+        for host, slot in slots.items():
+            self.put(host, slot)
         used = set(slots.values())
         self._free = [slot for slot in self._free if slot not in used]
+
+    @property
+    def has_narrow_path(self) -> bool:
+        """Whether a client's largest packet exceeds the MTU of any template in use."""
+        return bool(self._narrow)
+
+    def _is_narrow(self, slot: int) -> bool:
+        fields = TemplateStruct.unpack(bytes(self._row(slot)))
+        return fields.mtu < len(fields.header) - fields.l2_len + CLIENT_MTU
 
     def get(self, host: int) -> int | None:
         """Returns the slot of a host's template or of the flood template, or None."""
@@ -76,8 +88,11 @@ class TemplateSlots:
     def put(self, host: int, slot: int | None) -> None:
         """Records that the programs use this slot for a host, and retires the host's old slot."""
         old = self._by_host.pop(host, None)
+        self._narrow.discard(host)
         if slot is not None:
             self._by_host[host] = slot
+            if self._is_narrow(slot):
+                self._narrow.add(host)
         if old is not None:
             self._retired.append(old)
         if len(self._retired) > RETIRED_MAX:

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
@@ -18,12 +18,18 @@ class PeerMaps:
 
     Args:
         addresses: The outer source address of each host that the maps already accept.
+        on_template_changed: This is called after each change of a template.
     """
 
     def __init__(
-        self, maps: HostMaps, config: ProgramConfig, addresses: dict[int, Address]
+        self,
+        maps: HostMaps,
+        config: ProgramConfig,
+        addresses: dict[int, Address],
+        on_template_changed: Callable[[], None],
     ) -> None:
         self._maps, self._config, self._addresses = maps, config, addresses
+        self._on_template_changed = on_template_changed
 
     def add_foreign_mac(self, mac: bytes) -> None:
         """Records another host's 6-byte MAC address.
@@ -44,6 +50,7 @@ class PeerMaps:
             self._config.set_own_mac(template.header[6:12])
         else:
             self._config.publish()
+        self._on_template_changed()
 
     def set_template(self, host: int, template: HeaderTemplate | None) -> None:
         """Publishes a host's header template atomically. None means that there is no route."""
@@ -52,6 +59,7 @@ class PeerMaps:
         self._maps.slots.put(host, slot)
         if host in self._config.copy_hosts:
             self._config.publish()
+        self._on_template_changed()
 
     def set_flood_copies(self, hosts: Iterable[int]) -> None:
         """Sets the hosts to which the AF_XDP loops (plane "xsk") send a unicast copy of each flood.
