@@ -27,10 +27,10 @@ podLabels: {}
 updateStrategy:
   type: RollingUpdate
 
-# Further agent settings as TOML; see docs/configuration.md. For example, with an MTU of 1500:
+# Further agent settings as TOML; see docs/configuration.md. For example:
 #   config: |
 #     [dataplane]
-#     mss = "auto"
+#     silence_s = 5
 config: ""
 
 # Set no CPU limit: a throttled agent delays the packets that it forwards.

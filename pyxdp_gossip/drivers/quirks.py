@@ -22,11 +22,6 @@ In Linux 7.3, these drivers keep the link up.
 
 Source: igc_xdp_set_prog()."""
 
-REFUSES_LARGER_MTU: Final = frozenset({"igb", "igc", "ixgbevf"})
-"""Drivers that refuse to raise the MTU while an XDP program is attached.
-
-Source: igb_change_mtu(), igc_change_mtu() and ixgbevf_change_mtu() in Linux 7.3."""
-
 LOSES_PROGRAM_ON_RESET: Final = frozenset({"vmxnet3"})
 """Drivers that stop running the XDP program after a device reset, such as after a link flap.
 
@@ -52,22 +47,6 @@ KEEP_PROGRAM: Final = (
     'to keep the program attached during a restart, set [host] on_stop = "stay", or stop the '
     "agent with SIGHUP"
 )
-
-
-def mtu_advice(device: Link, mode: str) -> str:
-    """Returns a note to append to the advice to raise the MTU: the agent must be stopped first.
-
-    Returns "" if the driver allows raising the MTU while an XDP program is attached.
-
-    Args:
-        mode: The XDP attach mode: "native", "skb" or "".
-    """
-    if mode != "native" or device.kind not in REFUSES_LARGER_MTU:
-        return ""
-    return (
-        f" (stop the agent first: {device.kind} refuses a larger MTU while an XDP program is "
-        "attached)"
-    )
 
 
 def removes_tags(device: Link) -> bool:

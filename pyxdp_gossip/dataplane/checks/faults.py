@@ -7,39 +7,9 @@ from collections.abc import Collection
 from shlex import quote
 
 from pyxdp_gossip import problems
-from pyxdp_gossip.config.dataplane import DataplaneConfig
-from pyxdp_gossip.dataplane.settings import announced_mss, mss_fits
 from pyxdp_gossip.errors import abbreviate_list, format_count
-from pyxdp_gossip.forward.encapsulation import CLIENT_MTU
 from pyxdp_gossip.problems import Fault
 from pyxdp_gossip.session import Address, Service
-
-
-def small_mtu(
-    options: DataplaneConfig, what: str, mtu: int, own_mtu: int, version: int, advice: str = "",
-    *, mtu_max: int = 0,
-) -> Fault | None:  # fmt: skip
-    """Returns a fault if a client's largest packet exceeds the MTU once it is encapsulated.
-
-    Args:
-        what: The name of the interface or path whose MTU is `mtu`.
-        own_mtu: The MTU of this host's interface.
-        version: The IP version that is used between the hosts.
-        advice: Extra instructions for raising the MTU, if any are needed.
-        mtu_max: The largest MTU with which the driver keeps native XDP, or 0 for no limit.
-    """
-    overhead = options.tunnel.overhead(version)
-    needed = CLIENT_MTU + overhead
-    if mtu >= needed or mss_fits(options.mss, own_mtu, mtu, overhead):
-        return None
-    mss4, mss6 = announced_mss("auto", mtu, overhead)
-    mss = f"{min(mss4, mss6)}" if mtu < own_mtu else f'"auto" ({mss4} over IPv4, {mss6} over IPv6)'
-    larger = "" if 0 < mtu_max < needed else f"set its MTU to {needed} or more{advice}, or "
-    return Fault(
-        f"{what} has an MTU of {mtu}, so strays of more than {mtu - overhead} bytes do not fit "
-        "into the tunnel",
-        f"{larger}set [dataplane] mss = {mss}; see docs/network.md",
-    )
 
 
 def interfaces_down(names: Collection[str]) -> Fault:

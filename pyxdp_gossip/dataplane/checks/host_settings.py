@@ -18,15 +18,13 @@ from pyxdp_gossip.bpf.kernel_release import running_release
 from pyxdp_gossip.bpf.mounts import OWN_MOUNTS, is_private
 from pyxdp_gossip.config.announce import CHECKS_ONLY
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.checks.faults import small_mtu
 from pyxdp_gossip.dataplane.checks.interface_hint import name_of
 from pyxdp_gossip.dataplane.programs import tc
 from pyxdp_gossip.dataplane.settings import ATTACH_MODES
 from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.drivers.native_xdp import largest_mtu, reveal_headers
+from pyxdp_gossip.drivers.native_xdp import reveal_headers
 from pyxdp_gossip.drivers.quirks import (
     KEEP_PROGRAM,
-    mtu_advice,
     resets_link,
 )
 from pyxdp_gossip.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
@@ -100,18 +98,6 @@ def _native_devices(setup: Setup) -> list[Link]:
     """Returns the devices that run the program in native mode, including a bond's ports."""
     device = setup.uplink.device
     return [device, *xdp_ports(device)] if setup.mode == "native" else []
-
-
-def mtu(setup: Setup) -> Iterator[SettingFault]:
-    """Checks that a client's largest packet still fits the MTU once it is encapsulated."""
-    if setup.config is None:
-        return
-    name, size = setup.uplink.name, setup.uplink.link.mtu
-    options, devices = setup.config.dataplane, _native_devices(setup)
-    advice = max((mtu_advice(device, setup.mode) for device in devices), default="")
-    limit = largest_mtu(devices)
-    if fault := small_mtu(options, name, size, size, setup.version, advice, mtu_max=limit):
-        yield SettingFault(fault.text, fault.remedy, {"mtu": size})
 
 
 def egress_hook(setup: Setup) -> Iterator[SettingFault]:
@@ -315,9 +301,6 @@ def private_mounts(setup: Setup) -> Iterator[SettingFault]:
 
 
 CHECKS: Final = (
-    Check(
-        "mtu", mtu, "small MTU", ("mtu",), ok_text="clients' largest packets fit", needs_config=True
-    ),
     Check("offloads", offloads, "packets lost", ok_text="no offload setting causes packet loss"),
     Check("tc", egress_hook, "packets lost"),
     Check("tc ingress", ingress_hook, "packets lost"),
