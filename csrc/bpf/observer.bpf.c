@@ -1,17 +1,17 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
 /*
- * Implements the two BPF programs that run on the router of a test POP.
+ * Implements the BPF programs that run on the router of a test POP.
  *
  * `observe` checks the hosts' replies, and `clear_hash` clears the hash of each packet. A veth
  * receives the frames that its peer sends with XDP_TX only if it has an XDP program itself, and
  * `observe` serves that purpose too. `observe` always returns XDP_PASS, and it ignores encapsulated
- * packets, which are UDP.
+ * packets, which are UDP. `observe_and_filter` also stands for a client's firewall.
  */
 #include <linux/bpf.h>
 #include <linux/pkt_cls.h>
 #include <bpf/bpf_helpers.h>
 
-#include "packet/packet_parse.h"
+#include "packet/too_big.h"
 
 /* The most flows of one test POP. Each connection needs one entry, so a test of short connections
  * needs thousands. Entries are never evicted, and `flows_full` counts the flows that do not fit. */
@@ -189,8 +189,7 @@ static __always_inline void continue_flow(const struct reply *reply, struct coun
 	}
 }
 
-SEC("xdp.frags")
-int observe(struct xdp_md *ctx)
+static __always_inline int count_reply(struct xdp_md *ctx)
 {
 	struct reply reply = {};
 	struct counters *count;
@@ -209,6 +208,36 @@ int observe(struct xdp_md *ctx)
 	else
 		continue_flow(&reply, count);
 	return XDP_PASS;
+}
+
+SEC("xdp.frags")
+int observe(struct xdp_md *ctx)
+{
+	return count_reply(ctx);
+}
+
+/* The function is global so that the verifier checks it once. */
+__noinline int is_too_big_error(struct xdp_md *ctx)
+{
+	void *data = (void *)(long)ctx->data, *end = (void *)(long)ctx->data_end;
+	struct xg_packet packet = {};
+	const struct xg_icmp *icmp;
+
+	if (xg_parse_frame(data, end, &packet) != XG_PARSE_NOT_TRANSPORT)
+		return 0;
+	icmp = data + XG_MASKED(packet.l4_offset, 0x7ff);
+	if ((const void *)(icmp + 1) > end)
+		return 0;
+	if (packet.protocol == XG_PROTO_ICMPV6)
+		return icmp->type == XG_ICMPV6_TOO_BIG;
+	return packet.protocol == XG_PROTO_ICMP && icmp->type == XG_ICMP_UNREACHABLE &&
+	       icmp->code == XG_ICMP_FRAGMENTATION_NEEDED;
+}
+
+SEC("xdp.frags")
+int observe_and_filter(struct xdp_md *ctx)
+{
+	return is_too_big_error(ctx) ? XDP_DROP : count_reply(ctx);
 }
 
 /*

@@ -56,7 +56,7 @@ def default_settings(
     }
 
 
-def init_settings(*, hand_off: bool = True, lowers_mss: bool = False) -> dict[str, dict[str, Any]]:
+def init_settings(*, hand_off: bool = True) -> dict[str, dict[str, Any]]:
     """Returns the overrides that turn `default_settings` into the file that `init` writes.
 
     Only what a box must add is left: the host id, the paths of the pins, the cgroup, the control
@@ -64,16 +64,11 @@ def init_settings(*, hand_off: bool = True, lowers_mss: bool = False) -> dict[st
 
     Args:
         hand_off: Whether to keep that key of `init`.
-        lowers_mss: Whether the MTU between the hosts is too small for the tunnel headers.
     """
     return {
         "host": {"interface": None},
         "gossip": {"group": None, "port": None, "preset": None},
-        "dataplane": {
-            "plane": None,
-            "hand_off": hand_off or None,
-            "mss": "auto" if lowers_mss else None,
-        },
+        "dataplane": {"plane": None, "hand_off": hand_off or None},
         "table": {"sessions_v4": None, "sessions_v6": None},
     }
 

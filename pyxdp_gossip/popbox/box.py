@@ -47,6 +47,8 @@ class Box:
         multicast: Whether the POP's network carries multicast. If it does not, each agent is
             configured with the addresses of the other hosts.
         mtu: The MTU of the links inside the POP. The links to the clients have an MTU of 1500.
+        icmp_errors: Whether the hosts' "packet too big" errors reach the clients. By default
+            they are lost, as behind many firewalls.
         workers: The number of nginx workers on each host. Each allows 8,192 connections.
         listen: Further parameters of nginx's `listen`, such as "reuseport".
 
@@ -67,6 +69,7 @@ class Box:
         mtu: int = names.POP_MTU,
         workers: int = 1,
         listen: str = "",
+        icmp_errors: bool = False,
     ) -> None:
         if not 1 <= hosts <= names.HOSTS_MAX:
             raise BoxError(f"{hosts} hosts: the number must be from 1 to {names.HOSTS_MAX}")
@@ -85,6 +88,7 @@ class Box:
         self._seed = seed
         self._multicast = multicast
         self._mtu = mtu
+        self._icmp_errors = icmp_errors
         self._workers = workers
         self._listen = listen
         self._pid = os.getpid()
@@ -138,7 +142,7 @@ class Box:
 
     def _build(self) -> None:
         hosts, clients = len(self.host_ids), len(self.client_ids)
-        observer = Observer(leftovers.pin_folder(self._pid) / "observer")
+        observer = Observer(leftovers.pin_folder(self._pid) / "observer", self._icmp_errors)
         observer.load()
         observer.watch([(names.VIP4, names.VIP_PORT), (names.VIP6, names.VIP_PORT)])
         self._observer = observer

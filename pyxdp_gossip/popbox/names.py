@@ -21,8 +21,8 @@ BACKEND_PORT = 8080
 """The loopback port on which nginx listens when HAProxy serves the VIP."""
 
 BRIDGE = "pop"
-POP_MTU = 1600
-"""The MTU inside the POP, which must fit a full 1500-byte packet plus the outer headers."""
+POP_MTU = 1500
+"""The default MTU inside the POP. As on most networks, it has no room for the outer headers."""
 CLIENT_MTU = 1500
 
 ROUTER4 = "10.8.0.1"

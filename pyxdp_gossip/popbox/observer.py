@@ -45,16 +45,21 @@ def _mac_key(mac: str) -> bytes:
 
 
 class Observer:
-    """The observer's BPF programs for one box, which are pinned in their own folder."""
+    """The observer's BPF programs for one box, which are pinned in their own folder.
 
-    def __init__(self, folder: Path) -> None:
+    Args:
+        icmp_errors: Whether the hosts' "packet too big" errors pass.
+    """
+
+    def __init__(self, folder: Path, icmp_errors: bool) -> None:
         self._folder = folder
+        self._program = "observe" if icmp_errors else "observe_and_filter"
 
     def load(self) -> None:
         """Loads the programs and pins them and their maps."""
         ensure_bpffs(self._folder)
         with closing(BpfObject("observer")) as loaded:
-            for name in ("observe", "clear_hash"):
+            for name in (self._program, "clear_hash"):
                 pin_object(loaded.program_fd(name), self._folder / name)
             for name in ("services", "flows", "counters", "dead"):
                 loaded.maps[name].pin(self._folder / name)
@@ -82,7 +87,7 @@ class Observer:
     def attach_to_hosts(self, hosts: Iterable[int]) -> str:
         """Returns a shell command that attaches the XDP program to these hosts' bridge ports."""
         return batch(
-            f"link set dev {names.host_port(host)} xdpdrv pinned {self._folder}/observe"
+            f"link set dev {names.host_port(host)} xdpdrv pinned {self._folder}/{self._program}"
             for host in hosts
         )
 

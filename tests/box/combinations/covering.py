@@ -20,7 +20,7 @@ DIMENSIONS: Final[Values] = {
     "uplink": list(links.UPLINKS),
     "mode": list(links.MODES),
     "offloads": list(links.OFFLOADS),
-    "mtu": ["1544", "1500", "9000"],
+    "mtu": ["1500", "1544", "9000"],
     "family": ["IPv4", "IPv6"],
     "server": list(servers.SERVERS),
     "firewall": list(links.FIREWALLS),

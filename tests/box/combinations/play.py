@@ -22,7 +22,6 @@ from dataclasses import asdict, replace
 from typing import Final
 
 from pyxdp_gossip.dataplane.checks.host_settings import CHECKS
-from pyxdp_gossip.forward.encapsulation import overhead
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.interrupts import interruptible
@@ -30,6 +29,7 @@ from tests.box.combinations import agents, events, guest, links, own_network, se
 from tests.box.combinations.covering import Combination, parse
 from tests.box.combinations.pop import HOSTS, SPECIAL, Pop
 from tests.box.situations.runner import judge, stage
+from tests.box.situations.runner.judge import OVERHEAD_MAX
 from tests.box.situations.runner.situation import (
     BUSY,
     DOWNLOADS,
@@ -115,11 +115,8 @@ class Script:
         *others, server = self._values
         for value in others:
             value.prepare(pop)
-        tunnel = stage.settings[SPECIAL]["dataplane"].get("encapsulation", "gue")
-        underlay = 4 if len(pop.uplinks) > 1 else self._family
-        pop.tunnel_mtu = self._mtu - overhead(tunnel, underlay)
-        is_small = pop.tunnel_mtu < names.CLIENT_MTU
-        pop.set("dataplane", mss="auto" if is_small else None)
+        if stage.releases and self._mtu < names.CLIENT_MTU + OVERHEAD_MAX:
+            pop.set("dataplane", mss="auto")  # Version 0.7.0 cuts no segment.
         self._network = {host: own_network.network_state(pop, host) for host in hosts}
         server.prepare(pop)
         pop.set_next_hops(used)

@@ -29,7 +29,6 @@ class Pop:
 
     Attributes:
         family: The IP version of the clients, and of the hosts' addresses if the uplink has both.
-        tunnel_mtu: The size of the largest packet that can be forwarded.
         device: The interface that has a host's addresses.
         next_hops: The hosts that the router uses.
         spares: The hosts that an event may add.
@@ -58,7 +57,6 @@ class Pop:
     spares: list[int]
     route: Callable[[list[int]], None]
     addresses: Callable[[int], str]
-    tunnel_mtu: int = 0
     device: str = "eth0"
     uplinks: tuple[str, ...] = ("eth0",)
     proxies: dict[int, tuple[Process, Signals, Signals]] = field(default_factory=dict)

@@ -15,7 +15,6 @@ from tests.box.situations.events.hosts import paused_proxies
 from tests.box.situations.traffic.visitors import Visitor, Visitors
 
 FIRST_PORTS: Final = range(3000, 3150)  # Each further group has the next ports.
-HEADERS: Final = {4: 52, 6: 72}  # The bytes of IP and TCP, with timestamps.
 
 
 def _hands_off(pop: Pop, host: int) -> bool:
@@ -48,20 +47,13 @@ def _has_settled(pop: Pop, status: dict[str, Any]) -> bool:
     return bool(service.get("takers")) or service["forward"] == "observe" or is_reported
 
 
-def _measure_segments(pop: Pop, visitors: Sequence[Visitor]) -> None:
-    """Records the segment sizes for the comparison of the plays, and checks that they fit.
-
-    A single host with the last release is left out, because it sets the MSS on the listeners.
-    """
-    excused = pop.stage.releases if len(pop.stage.releases) == 1 else ()
+def _measure_segments(visitors: Sequence[Visitor]) -> None:
+    """Records the segment sizes for the comparison of the plays."""
     for visitor in visitors:
-        if visitor.host is not None and visitor.host not in excused:
+        if visitor.host is not None:
             visitor.outcome.segment_bytes = visitor.socket.getsockopt(
                 socket.SOL_TCP, socket.TCP_MAXSEG
             )
-    largest = max(visitor.outcome.segment_bytes for visitor in visitors)
-    fits = largest + HEADERS[pop.family] <= pop.tunnel_mtu
-    pop.stage.expect(fits, f"segments of {largest} bytes do not fit into the tunnel")
 
 
 def arrive(pop: Pop, name: str, paused: Sequence[int] = ()) -> None:
@@ -84,7 +76,7 @@ def arrive(pop: Pop, name: str, paused: Sequence[int] = ()) -> None:
         group = Visitors(name, stage.box.client_namespace(1), ports, family=pop.family)
     group.request()
     pop.visitors.append(group)
-    _measure_segments(pop, group.members)
+    _measure_segments(group.members)
     for member in group.members:
         stage.outcomes.append(member.outcome)
         member.outcome.host = member.host

@@ -17,15 +17,15 @@ from tests.waiting import WAIT_TIMEOUT_S
 
 BRIDGE = """ip -batch - <<END
 address flush dev eth0 scope global
-link add br0 address {mac} mtu 1600 up type bridge mcast_snooping 0
+link add br0 address {mac} mtu 1500 up type bridge mcast_snooping 0
 link set eth0 master br0
 {addresses}END"""
 
 
 def settings(*ports: int, protocol: str = "tcp", **dataplane: Any) -> dict[str, Any]:
-    """Returns the file that `init` writes at an MTU of 1500, with these services and keys."""
-    tables: dict[str, Any] = init_settings(lowers_mss=True)
-    tables["dataplane"] |= dataplane
+    """Returns the file that `init` writes, with `mss = "auto"` and these services and keys."""
+    tables: dict[str, Any] = init_settings()
+    tables["dataplane"] |= {"mss": "auto"} | dataplane
     tables["service"] = [{"vip": list(VIPS.values()), "port": list(ports), "protocol": protocol}]
     return tables
 

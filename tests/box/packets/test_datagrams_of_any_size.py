@@ -35,10 +35,10 @@ SIZES: Final = (1400, 1428, 1429, 1472, 1473, 2000, 2952, 2953, 4000)
 def make_pop(make_box: MakeBox) -> Callable[[str], RunningPop]:
     """Returns a factory for a POP of two hosts with agents and a UDP service."""
 
-    def make(plane: str) -> RunningPop:
+    def make(plane: str, **box: bool) -> RunningPop:
         service = [{"vip": VIPS[4], "port": names.VIP_PORT, "protocol": "udp"}]
         settings = {"dataplane": {"plane": plane}, "service": service}
-        return RunningPop(make_box(hosts=2, proxy="none", mtu=MTU), AGENTS, settings)
+        return RunningPop(make_box(hosts=2, proxy="none", mtu=MTU, **box), AGENTS, settings)
 
     return make
 
@@ -82,7 +82,7 @@ def test_datagrams_without_df_of_any_size_arrive_whole(
 def test_client_gets_icmp_too_big_and_fragments_if_no_loop_runs(
     make_pop: Callable[[str], RunningPop],
 ) -> None:
-    pop = make_pop("xdp")
+    pop = make_pop("xdp", icmp_errors=True)
     client, server = ends(pop)
     with client, server:
         claim(pop, client)

@@ -1,10 +1,14 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests transfers whose packets exceed the POP's MTU of 1500 once the outer headers are added."""
+"""Tests transfers whose packets exceed the POP's MTU of 1500 once the outer headers are added.
+
+The clients get no ICMP errors, unless a test says so.
+"""
 
 from __future__ import annotations
 
 import fcntl
 import hashlib
+import socket
 import sys
 import termios
 from collections.abc import Callable
@@ -14,13 +18,25 @@ from typing import Final
 
 import pytest
 
+from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.agents import init_settings
+from pyxdp_gossip.popbox.processes import is_listening
 from tests.box.families import ipv4_first, ipv6_first
+from tests.box.other_agents import other_agents, released_agents
 from tests.box.packets import bulk_pop
-from tests.box.packets.bulk import BULK_BYTES, content, receive
-from tests.box.packets.bulk_pop import MTU, OTHER, stray_connection
-from tests.box.pop import NO_AGENT, RunningPop, nothing_misdelivered
+from tests.box.packets.bulk import BULK_BYTES, READY, content, receive
+from tests.box.packets.bulk_pop import (
+    EARLIER_FILTER,
+    MTU,
+    OTHER,
+    OWNER,
+    start_server,
+    stray_connection,
+)
+from tests.box.packets.udp_sockets import IP_MTU_DISCOVER, IP_PMTUDISC_DONT
+from tests.box.pop import AGENTS, NO_AGENT, RunningPop, nothing_misdelivered
 from tests.box.traffic import Connection, lost
-from tests.waiting import wait_for
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -48,8 +64,20 @@ def unacknowledged(connection: Connection) -> int:
     return int.from_bytes(queued, sys.byteorder)
 
 
-@pytest.mark.parametrize("plane", ["xsk", pytest.param("xdp", marks=pytest.mark.full)])
-@ipv4_first
+def assert_cut(pop: RunningPop, uploads: int = 1) -> None:
+    assert pop.count(OTHER, "fragmented") > uploads * STRAYS_MIN / 2
+    assert pop.count(OTHER, "too_big", "too_big_answered") == 0
+
+
+def pop_of(make_box, **box) -> RunningPop:
+    """Returns a POP of its own, whose file has only the key and the services."""
+    made = make_box(hosts=2, proxy="none", **box)
+    for server in [start_server(made, host) for host in made.host_ids]:
+        wait_for(partial(is_listening, server.pid, names.VIP_PORT), "the server listens")
+    return RunningPop(made, AGENTS, init_settings(hand_off=False))
+
+
+@pytest.mark.parametrize("plane", ["xsk", "xdp"])
 def test_upload_and_download_of_10_mb_finish_through_a_stray_path(
     make_pop: Callable[..., RunningPop], family: int, plane: str
 ) -> None:
@@ -57,17 +85,23 @@ def test_upload_and_download_of_10_mb_finish_through_a_stray_path(
     with nothing_misdelivered(pop.box):
         with closing(stray_connection(pop, family, b"U")) as connection:
             upload(connection)
-            icmp_errors = pop.count(OTHER, "too_big_answered")
-            assert icmp_errors > 0
-            assert pop.count(OTHER, "stray_forwarded") > STRAYS_MIN
-            assert (pop.count(OTHER, "handed_over") > 0) == (plane == "xsk")
+            assert_cut(pop)
+            assert (pop.count(OTHER, "fragments_sent") > 0) == (plane == "xsk")
         before = pop.count(OTHER, "stray_forwarded")
         with closing(stray_connection(pop, family, b"D")) as connection:
             connection.socket.sendall(b".")
             assert receive(connection.socket, BULK_BYTES) == content()
         assert pop.count(OTHER, "stray_forwarded") > before
-    # After the first ICMP error, the client sends packets that fit. So at most one window is lost.
-    assert icmp_errors < STRAYS_MIN / 10
+    assert pop.box.problems(OTHER).keys().isdisjoint({"too_big", "filter_missed"})
+
+
+def test_upload_without_df_is_cut_and_not_fragmented(make_pop: Callable[..., RunningPop]) -> None:
+    pop = make_pop(plane="xdp")
+    with closing(stray_connection(pop, 4, b"U")) as connection:
+        connection.socket.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
+        upload(connection)
+    assert_cut(pop)
+    assert pop.count(OWNER, "delivered_fragment") == 0
 
 
 @pytest.mark.full
@@ -81,49 +115,78 @@ def test_upload_finishes_while_its_packets_are_flooded(
         closing(stray_connection(pop, family, b"U")) as connection,
     ):
         upload(connection)
-    assert pop.count(OTHER, "too_big_answered") > 0
-    assert pop.count(OTHER, "miss_flooded") > STRAYS_MIN
+    assert_cut(pop)
+    assert pop.count(OWNER, "delivered_flood") > STRAYS_MIN
 
 
-@pytest.mark.full
-def test_icmp_too_big_is_repeated_until_the_client_receives_it(
-    make_pop: Callable[..., RunningPop], family: int
-) -> None:
-    pop = make_pop(plane="xdp")
-    data = content()
-    # With its IP and TCP headers, this segment fits the client's link but not the stray path.
-    first = data[:1420]
-    with closing(stray_connection(pop, family, b"U")) as connection:
-        with lost(pop.box, pop.box.client_namespace(1), "input", ICMP_TOO_BIG[family]):
-            connection.socket.sendall(first)
-            wait_for(lambda: pop.count(OTHER, "too_big_answered") >= 3, "it is told thrice")
-            assert unacknowledged(connection) == len(first)
-        connection.socket.sendall(data[len(first) :])
-        assert receive(connection.socket, 32) == hashlib.sha256(data).digest()
+def test_upload_that_is_older_than_the_agents_finishes_also_while_none_runs(make_box) -> None:
+    """Without multicast, only the narrow path makes a veth's agent attach its tc program."""
+    box = make_box(hosts=2, proxy="none", multicast=False)
+    wait_for(partial(is_listening, start_server(box, OWNER).pid, names.VIP_PORT), "the server")
+    box.set_next_hops([OWNER])
+    with (
+        closing(Connection(box, 4).connect()) as four,
+        closing(Connection(box, 6).connect()) as six,
+    ):
+        for connection in (four, six):
+            connection.socket.sendall(b"U")
+            assert receive(connection.socket, len(READY)) == READY
+        with closing(RunningPop(box, AGENTS, init_settings(hand_off=False))) as pop:
+            box.set_next_hops([OTHER])
+            upload(four)
+            box.kill_agent(OTHER)
+            upload(six)
+            assert_cut(pop, uploads=2)
+
+
+def test_owner_of_the_last_release_accepts_the_pieces(make_box) -> None:
+    with closing(pop_of(make_box)) as pop:
+        pop.box.kill_agent(OWNER)
+        with released_agents():
+            pop.box.start_agent(OWNER, init_settings(hand_off=False))
+        with closing(stray_connection(pop, 4, b"U")) as connection:
+            upload(connection)
+        assert_cut(pop)
+
+
+def test_upload_finishes_when_the_switch_is_narrower_than_the_hosts(make_box) -> None:
+    with closing(pop_of(make_box, mtu=1600, multicast=False)) as pop:
+        with closing(stray_connection(pop, 6, b"U")) as connection:
+            pop.box.run_in(pop.box.router_namespace(), ["ip", "link", "set", "h1", "mtu", "1400"])
+            wait_for(lambda: "mtu=1400" in pop.box.agent(OTHER).log.read_text(), "the probe")
+            pop.box.kill_agent(OTHER)
+            upload(connection)
+        assert_cut(pop)
 
 
 @ipv4_first
-def test_client_that_blocks_icmp_is_not_reset_and_status_reports_it(
-    make_pop: Callable[..., RunningPop], family: int
-) -> None:
+def test_segment_that_cannot_be_cut_gets_icmp_errors_and_no_reset(make_box, family: int) -> None:
     """The client is not reset, because its owner is alive and has the socket."""
-    pop = make_pop()
-    problems = partial(pop.box.problems, OTHER)
-    with (
-        closing(stray_connection(pop, family, b"U")) as connection,
-        lost(pop.box, pop.box.client_namespace(1), "input", ICMP_TOO_BIG[family]),
-    ):
-        connection.socket.sendall(content()[:1420])
-        connection.socket.settimeout(LONGER_THAN_GRACE_PERIOD_S)
-        with pytest.raises(TimeoutError):
-            connection.socket.recv(1)
-        wait_for(lambda: "too_big" in problems(), "the problem")
+    with closing(pop_of(make_box, icmp_errors=True)) as pop:
+        box, data = pop.box, content()
+        box.stop_agent(OTHER)
+        with other_agents(has_tcx=False):  # No filter runs before a tcx program.
+            box.start_agent(OTHER, init_settings() | {"dataplane": {"plane": "xdp"}})
+        box.run_in(box.host_namespace(OTHER), ["sh", "-ec", EARLIER_FILTER])
+        # With its IP and TCP headers, this segment fits the client's link but not the stray path.
+        first = data[:1420]
+        with closing(stray_connection(pop, family, b"U")) as connection:
+            with lost(box, box.client_namespace(1), "input", ICMP_TOO_BIG[family]):
+                connection.socket.sendall(first)
+                connection.socket.settimeout(LONGER_THAN_GRACE_PERIOD_S)
+                with pytest.raises(TimeoutError):
+                    connection.socket.recv(1)
+                wait_for(lambda: "too_big" in box.problems(OTHER), "the problem")
+                assert unacknowledged(connection) == len(first)
+            connection.socket.settimeout(WAIT_TIMEOUT_S)
+            connection.socket.sendall(data[len(first) :])
+            assert receive(connection.socket, 32) == hashlib.sha256(data).digest()
 
 
 @pytest.mark.full
-def test_mss_clamping_avoids_icmp_too_big(make_pop: Callable[..., RunningPop], family: int) -> None:
+def test_lower_mss_avoids_the_cut(make_pop: Callable[..., RunningPop], family: int) -> None:
     pop = make_pop(plane="xsk", mss="auto")
     with closing(stray_connection(pop, family, b"U")) as connection:
         upload(connection)
-    assert pop.count(OTHER, "too_big_answered", "too_big") == 0
+    assert pop.count(OTHER, "fragmented", "too_big_answered", "too_big") == 0
     assert pop.count(OTHER, "stray_forwarded") > STRAYS_MIN

@@ -290,7 +290,7 @@ def test_box_mtu_fits_a_full_packet_with_outer_headers(make_box: MakeBox) -> Non
         (box.router_namespace(), "h1"),
         (box.router_namespace(), "pop"),
     ):
-        assert "mtu 1600" in box.run_in(namespace, ["ip", "link", "show", link])
+        assert "mtu 1500" in box.run_in(namespace, ["ip", "link", "show", link])
 
 
 def test_clients_may_open_more_files_than_a_login_shell(make_box: MakeBox) -> None:

@@ -7,8 +7,6 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from bench.host import overhead
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.popbox import Box, names
@@ -36,11 +34,8 @@ def run_init(box: Box, folder: Path) -> Path:
     return folder / "pop.toml"
 
 
-@pytest.mark.parametrize("name", ["next hops changed once", "small MTU between the hosts"])
-def test_situation_has_the_file_that_init_writes(
-    make_box: MakeBox, tmp_path: Path, name: str
-) -> None:
-    situation = SITUATIONS[name]
+def test_situation_has_the_file_that_init_writes(make_box: MakeBox, tmp_path: Path) -> None:
+    situation = SITUATIONS["next hops changed once"]
     box = make_box(hosts=1, **situation.box)
     stage, agent = Stage(box, situation, has_agents=True, hand_off=True), box.agent(1)
     stage.start_slow_proxies([1])

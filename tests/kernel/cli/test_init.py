@@ -54,7 +54,7 @@ def test_init_finds_the_services_and_never_overwrites(lone_agent: AgentHost) -> 
     written = tomllib.loads((folder / "pop.toml").read_text())
     assert written == {
         "gossip": {"key_file": "gossip.key"},
-        "dataplane": {"hand_off": True, "mss": "auto"},
+        "dataplane": {"hand_off": True},
         "service": [{"vip": ["198.51.100.1", "203.0.113.16/28"], "port": 443, "protocol": "tcp"}],
     }
     assert (folder / "gossip.key").stat().st_mode & 0o777 == 0o600
@@ -132,7 +132,7 @@ def test_agent_runs_on_two_unnumbered_uplinks_with_the_file_of_init(
     space.ip(f"route add default src 10.99.0.1 {hops}")
     with space.run(socket.create_server, ("", 443)):
         status, output = init(lone_agent)
-    assert (status, "up1 has an MTU of 1500" in output) == (0, True), output
+    assert status == 0, output
     written = tomllib.loads((folder / "pop.toml").read_text())
     assert [service["vip"] for service in written["service"]] == ["198.51.100.1"]
 

@@ -21,7 +21,7 @@ Host=host2
 [NetDev]
 Name=bond0
 Kind=bond
-MTUBytes=1600
+MTUBytes=1500
 
 [Bond]
 Mode=active-backup
@@ -65,7 +65,7 @@ Host=host$host
 $uplink
 
 [Link]
-MTUBytes=1600
+MTUBytes=1500
 
 [Network]
 Address=10.8.0.1$host/24

@@ -58,6 +58,7 @@ def test_repeated_attach_leaks_no_link_descriptor(
     maps = SimpleNamespace(
         program_fd=lambda name: 0, by_name=by_name, egress=None, tracks_udp=False
     )
+    maps.slots = SimpleNamespace(has_narrow_path=False)
     attachments = Attachments(settings, maps)  # type: ignore[arg-type]
     link = SimpleNamespace(index=INDEX, kind="", vlan=None)
     uplink: Any = SimpleNamespace(link=link, device=link)

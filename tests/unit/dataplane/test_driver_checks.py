@@ -114,7 +114,6 @@ def test_first_start_warns_of_the_link_resets_of_a_bonds_ports(
     [
         ("driver", "i40e", 1500, "the link of port1"),
         ("jumbo frames", "mlx5_core", 9000, "--set-priv-flags port1"),
-        ("mtu", "igb", 1500, "stop the agent"),
     ],
 )
 def test_ports_of_a_bond_are_checked(

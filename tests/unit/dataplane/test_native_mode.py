@@ -17,9 +17,7 @@ from pyxdp_gossip.drivers.native_xdp import (
     would_crash,
 )
 from pyxdp_gossip.drivers.quirks import (
-    REFUSES_LARGER_MTU,
     RESETS_LINK,
-    mtu_advice,
     resets_link,
 )
 from pyxdp_gossip.netlink import Link
@@ -118,12 +116,6 @@ def test_documented_driver_limits_name_their_source() -> None:
 def test_documented_attach_behaviour_of_drivers_matches_the_code() -> None:
     rows = rows_of(1)
     assert {name for name, row in rows.items() if row.startswith(" down for up to")} == RESETS_LINK
-    assert {name for name, row in rows.items() if "| refused" in row} == REFUSES_LARGER_MTU
-
-
-def test_mtu_advice_is_to_stop_the_agent_if_the_driver_needs_it() -> None:
-    assert "stop the agent" in mtu_advice(link("igb"), "native")
-    assert mtu_advice(link("igb"), "skb") == mtu_advice(link("ice"), "native") == ""
 
 
 def test_driver_that_resets_the_link_on_attach_is_reported() -> None:

@@ -52,7 +52,6 @@ class Host:
     has_lro: bool = True
     is_striding: bool = True
     mode: str = "auto"
-    has_mss: bool = False
     on_stop: str = ""
 
     @property
@@ -78,17 +77,16 @@ class Host:
         return Config.from_dict({
             "host": {"interface": "eth0"} | ({"on_stop": self.on_stop} if self.on_stop else {}),
             "gossip": {"insecure": True} | ({} if self.has_group else {"members": ["10.8.0.11"]}),
-            "dataplane": {"mode": self.mode} | ({"mss": "auto"} if self.has_mss else {}),
+            "dataplane": {"mode": self.mode},
         })  # fmt: skip
 
 
 ACTIONS: Final[dict[str, Callable[[Host, str], Host]]] = {
-    r"(?:dev eth0 mtu|set its MTU to) (\d+)": lambda host, value: replace(host, mtu=int(value)),
+    r"dev eth0 mtu (\d+)": lambda host, value: replace(host, mtu=int(value)),
     r"-L eth0 \w+ (\d+)": lambda host, value: replace(host, queues=int(value)),
     r"-K eth0 lro off": lambda host, _: replace(host, has_lro=False),
     r"rx_striding_rq off": lambda host, _: replace(host, is_striding=False),
     r'mode = "(\w+)"': lambda host, value: replace(host, mode=value),
-    r'mss = "auto"': lambda host, _: replace(host, has_mss=True),
     r'on_stop = "(\w+)"': lambda host, value: replace(host, on_stop=value),
 }
 
@@ -111,7 +109,7 @@ def advice_for(host: Host, patch: pytest.MonkeyPatch) -> Iterator[str]:
     if fault := RxQueueMonitor(uplink, plane, log, Mock()).fault:
         yield fault.remedy
     setup = host_settings.Setup(uplink, host.attached, config, 4, ())
-    for check in (host_settings.mtu, host_settings.driver, host_settings.hidden_headers):
+    for check in (host_settings.driver, host_settings.hidden_headers):
         yield from (fault.remedy for fault in check(setup))
     facts = DeviceFacts(
         "eth0", device.kind, "7.3", QUEUES, True, None, "", "", obstacles=obstacles(device, ports)

@@ -118,7 +118,7 @@ def test_page_has_each_row_and_the_reason_for_a_red_one() -> None:
         ("questions in single datagrams", ""),
         ("host killed, idle clients reset", ""),  # Its sentence names the setting.
         ("dnsdist hangs", ' The agents have `check = "http://127.0.0.1:8083/health"`.'),
-        ("small MTU between the hosts, MSS not lowered", " The agents have no `mss`."),
+        ("small MTU between the hosts, MSS lowered", ' The agents have `mss = "auto"`.'),
         (
             "AF_XDP: aioquic with a node",
             ' The agents have `sessions = "quic"` and `check = "tcp://198.51.100.1:80"`.',

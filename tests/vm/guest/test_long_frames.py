@@ -20,6 +20,8 @@ def test_oversized_multi_buffer_frames_get_icmp_without_kernel_messages(mode: st
     assert frame[12:15] == b"\x08\0\x45"  # The frame is IPv4 without options.
     frame[16:18] = SIZE.to_bytes(2)
     frame[20] = 0x40  # Set the DF flag.
+    frame[46] = 0x60
+    frame[54:58] = b"\x13\x04\0\0"  # A segment with the option for a signature is not cut.
     frame[34:36] = State.SMALL_PATH.client_port.to_bytes(2)
     with jumbo_link(mode) as link:
         for _ in range(FRAMES):

@@ -130,18 +130,16 @@ SITUATIONS: Final = (
     ),
     Situation(
         "small MTU between the hosts",
-        'The switch carries 1500 bytes, so `init` writes `mss = "auto"`; the next hops change.',
+        "The switch carries 1500 bytes, so uploads must be cut; the next hops change.",
         (Event(1, next_hops(1, 2, 3)),),
         clients=(UPLOADS,),
-        box={"mtu": 1500},
     ),
     Situation(
-        "small MTU between the hosts, MSS not lowered",
-        "The same without that key, so that a full packet and the outer headers do not fit.",
+        "small MTU between the hosts, MSS lowered",
+        "The same, but the clients are made to send smaller segments.",
         (Event(1, next_hops(1, 2, 3)),),
         clients=(UPLOADS,),
-        box={"mtu": 1500},
-        settings={"dataplane": {"mss": None}},
+        settings={"dataplane": {"mss": "auto"}},
     ),
     Situation(
         "two POPs on one segment",

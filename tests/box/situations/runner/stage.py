@@ -18,7 +18,6 @@ from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.popbox import names
@@ -70,9 +69,7 @@ PLAYS: Final = {
 
 def settings_of(situation: Situation, hand_off: bool) -> dict[str, Any]:
     """Returns a new copy of the settings that `init` would write, with the situation's own."""
-    tunnel = Config.from_dict({"gossip": {"insecure": True}}).dataplane.tunnel
-    lowers_mss = situation.box.get("mtu", names.POP_MTU) < names.CLIENT_MTU + tunnel.overhead(4)
-    tables: dict[str, Any] = init_settings(hand_off=hand_off, lowers_mss=lowers_mss)
+    tables: dict[str, Any] = init_settings(hand_off=hand_off)
     for name, own in situation.settings.items():
         tables[name] = own if isinstance(own, list) else tables.get(name, {}) | own
     # The slow proxy runs only for its clients. Without it, its service would lack a listener.
