@@ -193,3 +193,28 @@ def test_support_packs_everything_but_secrets(hosts: nodes.Pair, tmp_path: Path)
     assert "stray_forwarded" in json.loads(texts["counters.json"])
     assert f"{DEVICE}-driver.txt" in texts
     assert "begins" in json.loads(texts["history.jsonl"].splitlines()[0])
+
+
+@pytest.mark.parametrize("has_agent", [True, False])
+def test_support_hides_a_client_and_shows_the_hosts(
+    hosts: nodes.Pair, tmp_path: Path, has_agent: bool
+) -> None:
+    host, archive, client = hosts[0], tmp_path / "support.tar.gz", "10.8.0.77"
+    hosts[1].start_synced()
+    if has_agent:
+        host.start_synced()
+    host.namespace.ip(f"neighbour add {client} lladdr 02:00:00:00:00:4d dev {DEVICE}")
+    host.namespace.ip(f"route add blackhole {client}")
+    words = ["support", "--config", str(host.config), str(archive)]
+    assert run_command(*words, namespace=host.namespace.name).returncode == 0
+    with tarfile.open(archive) as packed:
+        texts = {
+            Path(member.name).name: (packed.extractfile(member) or io.BytesIO()).read().decode()
+            for member in packed
+        }
+    assert not any(client in text or "00:00:4d" in text for text in texts.values())
+    pseudonym = texts["routes.txt"].partition("blackhole ")[2].split()[0]
+    assert f"{pseudonym} dev {DEVICE}" in texts["neighbours.txt"]
+    assert f"at {hosts[1].address} answers" in texts["doctor.txt"]
+    for name in ("pop.toml", "addresses.txt", "doctor.txt"):
+        assert "ip4-" not in texts[name]

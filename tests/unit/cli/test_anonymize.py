@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import tarfile
 from collections.abc import Callable
@@ -32,6 +33,62 @@ def test_address_gets_the_same_pseudonym_in_any_context(
     word = ANONYMIZER.hide(str(address))
     assert re.fullmatch(r"ip[46]-[0-9a-f]{8}", word)
     assert ANONYMIZER.hide(form.format(address)) == form.format(word)
+
+
+NOTATIONS = {
+    "203.0.113.9": [
+        "203.000.113.009", "::ffff:203.0.113.9", "::FFFF:cb00:7109", "0:0:0:0:0:ffff:203.0.113.9",
+    ],
+    "2001:db8:c::9": ["2001:DB8:C:0:0:0:0:9", "2001:0db8:000c:0000:0000:0000:0000:0009"],
+    "2001:db8:c::": ["2001:db8:c:0::0"],
+    "64:ff9b::cb00:7109": ["64:ff9b::203.0.113.9"],
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    "form",
+    ["{}: refused", "source:{}", "{}.51000 >", "{}:51000", "...{}...", "{}%eth0", "('{}', 1)"],
+)
+@pytest.mark.parametrize("address", NOTATIONS)
+def test_address_gets_the_same_pseudonym_in_any_notation(address: str, form: str) -> None:
+    word = ANONYMIZER.hide_addresses(address)
+    assert re.fullmatch(r"ip[46]-\w{8}", word)
+    for text in map(form.format, (address, *NOTATIONS[address])):
+        assert ANONYMIZER.hide_addresses(text) == form.format(word)
+        assert ANONYMIZER.hide_addresses(text, {address}) == text
+
+
+@pytest.mark.parametrize("address", ["203.0.113.9", "2001:db8:c::9", "fd00:1:2:3:4:5:6:7"])
+def test_address_after_an_escaped_newline_is_hidden(address: str) -> None:
+    assert ANONYMIZER.hide(rf"a\n{address}") == rf"a\n{ANONYMIZER.hide(address)}"
+
+
+def test_archive_hides_all_but_the_pops_addresses_in_any_file(tmp_path, monkeypatch):
+    config, archive = tmp_path / "pop.toml", tmp_path / "a.tar.gz"
+    config.write_text(
+        '[gossip]\ninsecure = true\nmembers = ["10.9.0.12"]\n'
+        '[[service]]\nvip = "198.51.100.0/31"\nport = 443\nprotocol = "tcp"\n'
+    )
+    files = {
+        "addresses.txt": "  link/ether 02:00:00:00:00:0b\n  inet 10.8.0.11/24 brd 10.8.0.255\n"
+        "  inet6 2001:db8:8::11/64\n  inet 10.7.0.1 peer {0}/32",
+        "routes.txt": "default via 10.8.0.1\n10.8.0.0/24 dev eth0\n{1} via inet6 fe80::1",
+        "neighbours.txt": "10.8.0.1 dev eth0 lladdr 02:00:00:00:00:01\n{0} dev eth0 lladdr {2}",
+        "status.json": '{{"address": "10.8.0.11", "members": [{{"address": "10.8.0.13"}}], '
+        '"sources": {{"clients": ["{0}", "{1}"]}}}}',
+        "doctor.txt": "ok       others: host 4 at 10.8.0.14 answers",
+        "eth0-driver.txt": "firmware-version: 1.2.3.4",
+        "unknown.txt": "{0}:51000 -> 198.51.100.1:443 at 10.9.0.12, via {1}: refused",
+    }
+    clients = ("10.8.0.77", "2001:db8:8::77", "02:00:00:00:00:4d")
+    monkeypatch.setattr(os, "urandom", lambda size: b"k" * size)
+    texts = [(name, text.format(*clients)) for name, text in files.items()]
+    monkeypatch.setattr(support, "contents", lambda *_: texts)
+    support.support_command.callback(config, anon=False, archive=archive)
+    with tarfile.open(archive) as packed:
+        for name, text in files.items():
+            found = packed.extractfile(f"support/{name}").read().decode()
+            assert found == text.format(*map(ANONYMIZER.hide, clients))
 
 
 def test_macs_and_host_name_are_hidden_but_times_and_versions_are_not() -> None:
@@ -127,3 +184,4 @@ def test_long_texts_are_scanned_once() -> None:
     """A pattern that starts again at each repetition would need hours for these."""
     assert without_tokens(text := "http://" * 500_000) == text
     assert support.MEMBER_WORD.findall("-" * 4_000_000 + " a")[-1] == "a"
+    assert ANONYMIZER.hide(text := "abc" * 300_000) == text
