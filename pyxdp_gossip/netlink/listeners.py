@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Finds the listening sockets of a service with sock_diag."""
+"""Finds the listening sockets of a service, and other sockets' addresses, with sock_diag."""
 
 from __future__ import annotations
 
@@ -24,10 +24,12 @@ from pyxdp_gossip.netlink.socket import (
 from pyxdp_gossip.session import Address, Service, unpacked16
 
 TCP_CLOSE, TCP_LISTEN = 7, 10  # An unconnected UDP socket is in the state TCP_CLOSE.
+TCP_ESTABLISHED: Final = 1
 DIAG_LEN, SKV6ONLY = 88, 11  # The size of the headers, and INET_DIAG_SKV6ONLY.
 SHUTDOWN, RCV_SHUTDOWN = 8, 1  # INET_DIAG_SHUTDOWN, and its bit for shutdown(SHUT_RD).
 BOUND_TO: Final = struct.Struct("=I")  # The field idiag_if, which follows the fields of RECORD.
 INODE: Final = struct.Struct("=84xI")  # The field idiag_inode, which ends the headers.
+PEER_PORT: Final = struct.Struct("!22xH")  # The field idiag_dport.
 WILDCARDS: Final = {4: V4_MAPPED + bytes(4), 6: NO_ADDRESS}
 
 Endpoint = tuple[bytes, bytes]
@@ -116,6 +118,35 @@ def listener_inodes(protocol: str) -> Iterator[tuple[Address, int, int]]:
         yield _address(family, raw), int.from_bytes(port), inode
 
 
+def connection_sources(port: int) -> set[Address]:
+    """Returns the local address of each established TCP connection with `port` at either end."""
+    served = {number for _, number, _ in listener_inodes("tcp")}
+    found = set()
+    for family in (socket.AF_INET, socket.AF_INET6):
+        for message in _query(family, "tcp", TCP_ESTABLISHED, None):
+            own_port, raw = RECORD.unpack_from(message)
+            (peer_port,) = PEER_PORT.unpack_from(message)
+            # A client of another server may have chosen `port` as its source port.
+            if int.from_bytes(own_port) == port or (
+                peer_port == port and int.from_bytes(own_port) not in served
+            ):
+                found.add(_address(family, raw))
+    return found
+
+
+def _query(
+    family: int, protocol: str, state: int, ports: Collection[int] | None
+) -> list[memoryview]:
+    number = socket.IPPROTO_TCP if protocol == "tcp" else socket.IPPROTO_UDP
+    try:
+        return query_all(dump_request(family, number, 1 << state, ports), NETLINK_SOCK_DIAG)
+    except OSError as error:
+        what = f"read the {protocol} sockets (inet_diag)"
+        if error.errno == errno.ENOENT:  # See inet_diag_lock_handler() in the kernel.
+            raise no_module(what, f"{protocol}_diag") from error
+        raise host_error(error, what) from error
+
+
 def _address(family: int, raw: bytes) -> Address:
     return ip_address(raw[:4]) if family == socket.AF_INET else unpacked16(raw)
 
@@ -124,17 +155,9 @@ def _dump(
     protocol: str, ports: Collection[int] | None, *, only_readable: bool = False
 ) -> Iterator[tuple[int, int, bytes, bytes, int]]:
     """Yields each listener's family, device, port, address and inode, twice if it is dual-stack."""
-    number = socket.IPPROTO_TCP if protocol == "tcp" else socket.IPPROTO_UDP
-    states = 1 << (TCP_LISTEN if protocol == "tcp" else TCP_CLOSE)
+    state = TCP_LISTEN if protocol == "tcp" else TCP_CLOSE
     for family in (socket.AF_INET, socket.AF_INET6):
-        try:
-            messages = query_all(dump_request(family, number, states, ports), NETLINK_SOCK_DIAG)
-        except OSError as error:
-            what = f"read the {protocol} sockets (inet_diag)"
-            if error.errno == errno.ENOENT:  # See inet_diag_lock_handler() in the kernel.
-                raise no_module(what, f"{protocol}_diag") from error
-            raise host_error(error, what) from error
-        for message in messages:
+        for message in _query(family, protocol, state, ports):
             port, address = RECORD.unpack_from(message)
             if ports is not None and int.from_bytes(port) not in ports:
                 continue

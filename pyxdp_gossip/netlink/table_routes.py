@@ -11,6 +11,7 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import collapse_addresses, ip_address, ip_network
 from typing import Any, Final, NamedTuple
@@ -20,6 +21,7 @@ from pyxdp_gossip.netlink.messages import (
     ROUTE,
     RTA_DST,
     RTA_OIF,
+    RTA_PREFSRC,
     RTA_PRIORITY,
     RTA_TABLE,
     build_request,
@@ -28,13 +30,14 @@ from pyxdp_gossip.netlink.messages import (
     u32,
 )
 from pyxdp_gossip.netlink.route_messages import family_of, table_request
-from pyxdp_gossip.netlink.routes import FIRST_ROUTES, NEIGHBOUR_PROTOCOL, RTN_LOCAL
+from pyxdp_gossip.netlink.routes import FIRST_ROUTES, NEIGHBOUR_PROTOCOL, RTN_LOCAL, RTN_UNICAST
 from pyxdp_gossip.netlink.socket import (
     NETLINK_ROUTE,
     NLM_F_ACK,
     NLM_F_CREATE,
     NLM_F_DUMP,
     NLM_F_EXCL,
+    InterruptedDumpError,
     NetlinkError,
     NetlinkSocket,
     host_error,
@@ -47,6 +50,8 @@ ROUTE_PROTOCOL: Final = NEIGHBOUR_PROTOCOL
 """Marks this program's routes ("proto 88" in `ip route`). Other routes are never changed."""
 RTM_NEWROUTE, RTM_DELROUTE, RTM_GETRULE = 24, 25, 34
 RTN_BROADCAST, RTN_BLACKHOLE = 3, 6
+RTPROT_KERNEL: Final = 2
+RTM_F_CLONED: Final = 0x200  # Marks a cached exception, such as a path MTU.
 # The placeholder for the 8-bit table field of struct rtmsg. The real table id is sent in RTA_TABLE,
 # which can hold any id.
 RT_TABLE_UNSPEC: Final = 0
@@ -123,6 +128,30 @@ def loopback_prefixes() -> list[Prefix]:
     wanted = [route for route in found if not (route.is_loopback or route.is_link_local)]
     by_version = ([prefix for prefix in wanted if prefix.version == version] for version in (4, 6))
     return [prefix for some in by_version for prefix in collapse_addresses(some)]
+
+
+def route_sources() -> set[Address]:
+    """Returns the `src` of each route, in any table, by which this host reaches other hosts.
+
+    The kernel's own routes do not count, because it makes each address, also a VIP, the source of
+    the routes that it adds for that address. The dump is streamed: it may be a full BGP table.
+
+    Raises:
+        HostError: The kernel rejected the query.
+    """
+    sources = set()
+    try:
+        # An interrupted dump is complete except for routes that changed meanwhile.
+        with NetlinkSocket(NETLINK_ROUTE) as netlink, suppress(InterruptedDumpError):
+            for _, message in netlink.dump(table_request(socket.AF_UNSPEC, RT_TABLE_UNSPEC)):
+                (family, _, _, _, _, protocol, _, kind, flags), values = read(message, ROUTE)
+                is_added = protocol != RTPROT_KERNEL and not flags & RTM_F_CLONED
+                leaves = kind == RTN_UNICAST and number(values.get(RTA_OIF)) != LOOPBACK_IFINDEX
+                if family in ALL_ADDRESSES and is_added and leaves and RTA_PREFSRC in values:
+                    sources.add(values[RTA_PREFSRC])
+    except NetlinkError as error:
+        raise host_error(error, "read the routing tables") from error
+    return set(map(ip_address, sources))
 
 
 def diverted_prefixes() -> list[Prefix]:

@@ -3,12 +3,14 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import subprocess
 import sys
 import tomllib
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -75,6 +77,69 @@ def test_init_finds_the_services_and_never_overwrites(lone_agent: AgentHost) -> 
     process = lone_agent.start_synced()
     assert lone_agent.counters(process)["host"] == 11  # These are the low bits of 10.8.0.11.
     lone_agent.stop(process)
+
+
+def vips_of_init(host: AgentHost) -> tuple[set[str], str]:
+    status, output = init(host)
+    assert status == 0, output
+    services = Config.load(host.folder / "etc" / "pop.toml").services
+    return {str(service.vip) for service in services}, output
+
+
+def test_init_leaves_out_and_names_the_sources_of_routes(lone_agent: AgentHost) -> None:
+    space = lone_agent.namespace
+    # The first two addresses form one prefix.
+    own, vips = {"198.51.100.0", "10.255.0.1", "2001:db8:f::1"}, {"198.51.100.1", "2001:db8:1::1"}
+    for address in own | vips:
+        space.ip(f"addr replace {address} dev lo nodad")
+    space.ip("route add default via 10.8.0.1 src 198.51.100.0")
+    space.ip("route add 10.9.0.0/16 via 10.8.0.1 src 10.255.0.1 table 1000")
+    space.ip(f"route add 2001:db8:9::/48 dev {DEVICE} src 2001:db8:f::1")
+    # These routes name a VIP without making it the host's own.
+    space.ip(f"addr add 198.51.100.1/24 dev {DEVICE}")
+    space.ip("route add blackhole 198.51.100.1 table 7946 proto 88")
+    space.ip("route add 198.51.100.1 dev lo src 198.51.100.1 table 100")
+    with space.run(
+        lambda: socket.create_server(("", 443), family=socket.AF_INET6, dualstack_ipv6=True)
+    ):
+        found, output = vips_of_init(lone_agent)
+    assert found == vips
+    assert set(re.findall(r"(\S+) is the source of a route, and was left out", output)) == own
+
+
+@pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
+def test_init_leaves_out_and_names_both_ends_of_a_bgp_connection(
+    lone_agent: AgentHost, family: socket.AddressFamily
+) -> None:
+    space, prefix = lone_agent.namespace, "10.255.0." if family == socket.AF_INET else "2001:db8::"
+    space.ip("addr flush dev lo scope global")
+    passive, active, vip = (f"{prefix}{number}" for number in (1, 2, 3))
+    for address in passive, active, vip:
+        space.ip(f"addr add {address} dev lo nodad")
+    with ExitStack() as stack:
+        for endpoint in (passive, 179), (passive, 9113), ("", 443):
+            stack.enter_context(space.run(partial(socket.create_server, endpoint, family=family)))
+        # The second connection is that of a client whose port happens to be BGP's.
+        for source, server in ((active, 0), (passive, 179)), ((active, 179), (vip, 443)):
+            stack.enter_context(space.run(socket.create_connection, server, None, source))
+        found, output = vips_of_init(lone_agent)
+    assert found == {vip}
+    note = "is the local address of a BGP connection, and was left out"
+    assert f"{active} {note}." in output
+    assert f"{passive} {note}, although a server is bound to it (port 9113)" in output
+
+
+def test_init_keeps_and_names_a_source_to_which_a_server_is_bound(lone_agent: AgentHost) -> None:
+    space, vip, own = lone_agent.namespace, "198.51.100.1", "10.255.0.1"
+    with ExitStack() as stack:
+        for table, (address, port) in enumerate(((vip, 443), (own, 22)), 100):
+            space.ip(f"addr replace {address} dev lo")
+            space.ip(f"route add default via 10.8.0.1 src {address} table {table}")
+            stack.enter_context(space.run(socket.create_server, (address, port)))
+        stack.enter_context(space.run(socket.create_server, ("", 80)))
+        found, output = vips_of_init(lone_agent)
+    assert found == {vip}
+    assert f"{vip} is the source of a route, but was included" in output
 
 
 def udp_socket(address: str, port: int) -> socket.socket:
