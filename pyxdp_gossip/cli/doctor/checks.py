@@ -18,6 +18,7 @@ from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
 from pyxdp_gossip.cli.doctor.peers import others
 from pyxdp_gossip.cli.doctor.programs import programs
 from pyxdp_gossip.cli.doctor.routing_daemon import announced
+from pyxdp_gossip.cli.doctor.unprotected import unprotected
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.member_source import MemberSource, ResolvedMembers
 from pyxdp_gossip.config.text_file import read_toml
@@ -44,6 +45,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     doctor_host.cgroup,
     doctor_host.bpf_file_system,
     doctor_network.services,
+    unprotected,
     announced,
     doctor_network.settings,
     doctor_network.program,

@@ -20,7 +20,7 @@ from pyxdp_gossip.cli.init import init_command
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.drivers import quirks
 from tests.kernel.agent_host import DEVICE, AgentHost
-from tests.kernel.host_commands import init
+from tests.kernel.host_commands import doctor, init, lines
 from tests.kernel.namespaces import Namespace, connect
 from tests.waiting import wait_for
 
@@ -182,6 +182,65 @@ def test_init_leaves_out_and_names_the_sockets_of_a_relay(lone_agent: AgentHost)
     assert (status, "left out: 40000, 65000." in output) == (0, True), output
     services = Config.load(lone_agent.folder / "etc" / "pop.toml").services
     assert {service.port for service in services} == {3478, 45000, 51820}
+
+
+@pytest.mark.slow
+def test_doctor_names_only_the_ports_that_were_opened_after_init(lone_agent: AgentHost) -> None:
+    space, vip = lone_agent.namespace, "198.51.100.1"
+    for address in vip, "2001:db8:1::1", "10.255.0.1":
+        space.ip(f"addr replace {address} dev lo nodad")
+    space.ip("route add default via 10.8.0.1 src 10.255.0.1")
+    with ExitStack() as stack:
+        for port in 22, 80, 9469:
+            stack.enter_context(space.run(socket.create_server, ("", port)))
+        # These are the sockets of a log, of a relay, and of an agent with the default ports.
+        for endpoint in ("", 45678), (vip, 50000), ("10.255.0.1", 50001), ("", 6079), ("", 6080):
+            stack.enter_context(space.run(udp_socket, *endpoint))
+        assert init(lone_agent)[0] == 0
+        lone_agent.config = path = lone_agent.folder / "etc" / "pop.toml"
+        assert list(map(str, Config.load(path).services)) == [f"tcp {vip}:80"]
+        assert not lines(lone_agent, "unprotected", "warning")
+
+        status = doctor(lone_agent).returncode
+        stack.enter_context(space.run(socket.create_server, (vip, 443)))
+        stack.enter_context(space.run(udp_socket, "", 443))
+        warnings = lines(lone_agent, "unprotected", "warning")
+        assert [line.split()[2:4] for line in warnings] == [
+            ["tcp", f"{vip}:443"],
+            ["udp", f"{vip}:443"],
+        ]
+        assert doctor(lone_agent).returncode == status
+
+        path.write_text("\n".join([path.read_text(), *re.findall("`(.*?)`", "".join(warnings))]))
+        assert len(Config.load(path).services) == 3
+        assert not lines(lone_agent, "unprotected", "warning")
+
+
+@pytest.mark.slow
+def test_doctor_names_no_port_of_a_running_agent(lone_agent: AgentHost) -> None:
+    lone_agent.configure({"dataplane": {"tunnel_port": 7000}, "metrics": {"listen": ":7001"}})
+    lone_agent.start_synced()
+    with lone_agent.namespace.run(socket.create_server, ("", 7001)):
+        assert not lines(lone_agent, "unprotected", "warning")
+
+
+@pytest.mark.slow
+def test_doctor_warns_of_no_other_programs_port_and_no_vip_behind_nat(
+    lone_agent: AgentHost,
+) -> None:
+    space, script = lone_agent.namespace, EXPORTER.format(name=b"exporter")
+    space.ip("addr replace 198.51.100.1/32 dev lo")
+    words = ["ip", "netns", "exec", space.name, sys.executable, "-c", script]
+    with (
+        space.run(socket.create_server, ("", 80)),
+        subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as exporter,
+    ):
+        assert exporter.stdout is not None
+        assert exporter.stdout.readline()
+        (line,) = lines(lone_agent, "unprotected", "ok")
+        assert all(part in line for part in (":9113 ", "'exporter'", 'check = "none"'))
+        lone_agent.configure({"service": {"vip": "203.0.113.1", "port": 443}})
+        assert "unprotected" not in doctor(lone_agent).stdout
 
 
 def test_agent_runs_on_two_unnumbered_uplinks_with_the_file_of_init(
