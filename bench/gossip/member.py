@@ -136,7 +136,7 @@ def main() -> None:
             name, *numbers = json.loads(line)
             write_reply(COMMANDS[name](runner, *numbers))
     finally:
-        runner.stop()
+        runner.stop(stay_attached=False)
 
 
 if __name__ == "__main__":

@@ -16,6 +16,8 @@ from pyxdp_gossip.popbox.processes import Process, python_command
 
 GOSSIP_PORT = 7946
 GROUP = f"239.192.7.1:{GOSSIP_PORT}"
+LEAVE = Signals.SIGINT
+"""The signal with which an agent leaves the POP and detaches its programs, as by `leave`."""
 
 Settings = Mapping[str, Mapping[str, Any] | Sequence[Mapping[str, Any]]]
 """Configuration overrides. Maps a table's name to its keys, or to a whole array of tables.
@@ -134,8 +136,8 @@ class Agent:
     def signal(self, number: Signals) -> None:
         self._running().send(number)
 
-    def stop(self, number: Signals = Signals.SIGTERM) -> int:
-        """Sends SIGTERM, or SIGHUP for an upgrade, and returns the exit status."""
+    def stop(self, number: Signals = LEAVE) -> int:
+        """Makes the agent leave the POP, or sends another signal, and returns the exit status."""
         status = self._running().stop(number)
         self.process = None
         return status

@@ -380,7 +380,7 @@ class Box:
         return time.monotonic() - begin
 
     def stop_agent(self, host: int) -> int:
-        """Sends SIGTERM to a host's agent, waits for it to exit, and returns its exit status."""
+        """Makes a host's agent leave the POP and detach, and returns its exit status."""
         return self._agents[host].stop()
 
     def kill_agent(self, host: int) -> None:

@@ -16,7 +16,7 @@ from typing import Any
 
 from pyxdp_gossip.bpf import mounts, tcx
 from pyxdp_gossip.bpf.libbpf import XDP_ACTIONS, ProgramRun
-from pyxdp_gossip.popbox.agents import to_toml
+from pyxdp_gossip.popbox.agents import LEAVE, to_toml
 from tests.kernel.called_program import called_program, link_ids
 from tests.kernel.commands import start_command
 from tests.kernel.namespaces import Namespace, command
@@ -134,8 +134,8 @@ class AgentHost:
         assert lines[0].startswith("pyxdp-gossip: ")
         return lines[0].removeprefix("pyxdp-gossip: ")
 
-    def stop(self, process: subprocess.Popen[str], how: signal.Signals = signal.SIGTERM) -> None:
-        """Stops the agent with a signal, and asserts exit status 0 and no error message."""
+    def stop(self, process: subprocess.Popen[str], how: signal.Signals = LEAVE) -> None:
+        """Makes the agent leave, or sends another signal, and asserts a clean exit."""
         process.send_signal(how)
         stderr = process.communicate(timeout=WAIT_TIMEOUT_S)[1]
         assert (process.returncode, non_log_lines(stderr)) == (0, []), stderr

@@ -80,14 +80,14 @@ def node_of(host: AgentHost) -> Node:
 
 @contextmanager
 def running(host: AgentHost) -> Iterator[Node]:
-    """Starts a node in the host's namespace, yields it once it is synced, and then stops it."""
+    """Starts a node in the host's namespace, yields it once it is synced, and makes it leave."""
     node = node_of(host)
     host.namespace.run(node.start)  # The node's threads inherit the namespace.
     try:
         node.wait_synced(WAIT_TIMEOUT_S)
         yield node
     finally:
-        node.stop()
+        node.stop(stay_attached=False)
 
 
 @contextmanager

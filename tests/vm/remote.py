@@ -132,8 +132,8 @@ def signal_agent(called: str) -> None:
 
 
 @call
-def stop_agent(called: str = "SIGTERM") -> list[str]:
-    """Stops the agent with a signal, and returns a line for each sign of a failure.
+def stop_agent(called: str = "SIGINT") -> list[str]:
+    """Makes the agent leave, or sends another signal. Returns a line for each sign of a failure.
 
     These are the errors in its log, any output that is not a log line, and a nonzero exit status.
     """

@@ -6,9 +6,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from signal import SIGCONT, SIGHUP, SIGSTOP, SIGTERM
+from signal import SIGCONT, SIGHUP, SIGSTOP
 from typing import Final
 
+from pyxdp_gossip.popbox.agents import LEAVE
 from tests.box.situations.events.agents import (
     agents_ended,
     agents_killed,
@@ -117,7 +118,7 @@ KINDS: Final = (
         1,
         WHOLE_HOST,
         (0, 1),
-        partial(agents_ended, SIGTERM),
+        partial(agents_ended, LEAVE),
         agents_started,
         isolates_host=True,
         withdrawn_s=(0, 0),

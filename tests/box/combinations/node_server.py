@@ -51,7 +51,7 @@ def main(config: str, host: str, vip: str, port: str, device: str, kind: str) ->
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         main(*sys.argv[1:])
     except (xg.ConfigError, xg.HostError) as error:

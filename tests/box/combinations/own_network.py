@@ -6,11 +6,11 @@ from __future__ import annotations
 import socket
 import threading
 from collections import Counter
-from signal import SIGTERM
 from typing import Final
 
 from pyxdp_gossip.bpf import tcx
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.agents import LEAVE
 from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.combinations.agents import ANNOUNCE_TABLE
 from tests.box.combinations.pop import ADMIN_PORT, Pop
@@ -86,7 +86,7 @@ def remove_agents(pop: Pop) -> None:
     box = pop.box
     for host in box.live_hosts() if pop.stage.has_agents else ():
         if host in pop.nodes:
-            pop.nodes[host].stop(SIGTERM)
+            pop.nodes[host].stop(LEAVE)
         elif box.agent(host).process is not None:
             box.stop_agent(host)
         elif box.agent(host).log.exists():

@@ -9,10 +9,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from signal import SIGHUP, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2
+from signal import SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2
 from typing import Final
 
 from pyxdp_gossip.popbox import names, proxy
+from pyxdp_gossip.popbox.agents import LEAVE
 from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.processes import Process, is_listening, python_command
 from tests.box.combinations.pop import Pop, Value
@@ -129,7 +130,7 @@ def _with_node(pop: Pop, *, uses_af_xdp: bool) -> None:
     except BoxError as error:
         pop.on_refusal(error)
         for node in pop.nodes.values():
-            node.stop(SIGTERM)
+            node.stop(LEAVE)
         _start_nodes(pop, device)
 
 

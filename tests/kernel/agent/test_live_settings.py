@@ -202,4 +202,4 @@ def test_live_settings_survive_the_choice_of_another_id(hosts):
             assert list(agent.dataplane.maps.by_name["gone_backends"].each_key())
             assert node._runner.reload(config)["waits"] == []
         finally:
-            node.stop()
+            node.stop(stay_attached=False)

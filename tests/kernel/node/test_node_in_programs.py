@@ -6,7 +6,6 @@ from __future__ import annotations
 import multiprocessing
 import os
 import resource
-import signal
 import threading
 import time
 from concurrent.futures import Future
@@ -19,6 +18,7 @@ import pytest
 from pyxdp_gossip import Config, HostError, MemberState, Node
 from pyxdp_gossip.agent import thread
 from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.popbox.agents import LEAVE
 from tests.kernel import nodes
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.nodes import QUIC4, Pair, assert_nothing_is_left, node_of, running, wait_for_state
@@ -56,7 +56,7 @@ def test_node_survives_running_out_of_descriptors_while_a_host_leaves(
         with suppress(OSError):
             while True:
                 held.callback(os.close, os.open("/dev/null", os.O_RDONLY))
-        other.send_signal(signal.SIGTERM)
+        other.send_signal(LEAVE)
         wait_for_state(node, 2, MemberState.LEFT)
         assert not node.wait(1), node.failure
         held.close()

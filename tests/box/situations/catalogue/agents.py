@@ -3,9 +3,10 @@
 
 from __future__ import annotations
 
-from signal import SIGHUP, SIGSTOP, SIGTERM
+from signal import SIGHUP, SIGSTOP
 from typing import Final
 
+from pyxdp_gossip.popbox.agents import LEAVE
 from tests.box.situations.events.agents import (
     agent_crashes_again_and_again,
     agent_out_of_memory,
@@ -62,14 +63,14 @@ SITUATIONS: Final = (
         (Event(1, agent_out_of_memory(4)), ONE_LEFT),
     ),
     Situation(
-        "agent stopped by SIGTERM",
+        "agent stopped by Ctrl-C",
         "The agent of a host leaves the POP; the next hops change, and the host stays in them.",
-        (Event(1, agents_ended(SIGTERM, 4)), Event(1, excuse_all_hosts), REORDERED),
+        (Event(1, agents_ended(LEAVE, 4)), Event(1, excuse_all_hosts), REORDERED),
     ),
     Situation(
-        "agent stopped by SIGTERM while its sessions live on strays",
+        "agent stopped by Ctrl-C while its sessions live on strays",
         "A host is taken out of the next hops; a second later its agent leaves for good.",
-        (Event(1, next_hops(1, 2, 3)), Event(2, agents_ended(SIGTERM, 4))),
+        (Event(1, next_hops(1, 2, 3)), Event(2, agents_ended(LEAVE, 4))),
     ),
     Situation(
         "agent stopped by SIGHUP while its sessions live on strays",
@@ -85,10 +86,10 @@ SITUATIONS: Final = (
         problems=("unowned_strays",),  # Hosts outside the POP do serve its VIP.
     ),
     Situation(
-        "all agents stopped by SIGTERM",
+        "all agents stopped by Ctrl-C",
         "pyxdp-gossip is removed from all hosts in use; then the next hops change.",
         (
-            Event(1, agents_ended(SIGTERM, 1, 2, 3, 4)),
+            Event(1, agents_ended(LEAVE, 1, 2, 3, 4)),
             Event(1, excuse_all_hosts),
             Event(6, next_hops(1, 2, 3)),
         ),

@@ -4,9 +4,10 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from signal import SIGKILL, SIGTERM
+from signal import SIGKILL
 from typing import Any, Final
 
+from pyxdp_gossip.popbox.agents import LEAVE
 from tests.box.situations.events.agents import (
     agents_ended,
     agents_killed,
@@ -94,8 +95,8 @@ SITUATIONS: Final = (
     ),
     of_udp(
         "agents removed and started again",
-        "All agents end by SIGTERM, which removes their maps, and start again.",
-        Event(0, agents_ended(SIGTERM, *HOSTS)),
+        "All agents end by Ctrl-C, which removes their maps, and start again.",
+        Event(0, agents_ended(LEAVE, *HOSTS)),
         Event(0, agents_ready(*HOSTS)),
     ),
     of_udp(

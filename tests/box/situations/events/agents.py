@@ -14,7 +14,7 @@ from typing import Any, Final
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.maps.pins import pinned_map
 from pyxdp_gossip.popbox import names
-from pyxdp_gossip.popbox.agents import write_key_file
+from pyxdp_gossip.popbox.agents import LEAVE, write_key_file
 from tests.box.control import request
 from tests.box.situations.runner.problems import NO_AGENT, SPLIT, causes
 from tests.box.situations.runner.situation import Action
@@ -57,13 +57,13 @@ def agents_signalled(number: Signals, *hosts: int) -> Action:
 def agents_ended(number: Signals, *hosts: int) -> Action:
     """Stops the hosts' agents with a signal.
 
-    After SIGTERM they leave the POP, and no stray can be forwarded to their hosts. After SIGHUP
+    After LEAVE they leave the POP, and no stray can be forwarded to their hosts. After SIGHUP
     they exit for an upgrade.
     """
 
     @causes(*NO_AGENT)
     def act(stage: Stage) -> None:
-        if number == Signals.SIGTERM:
+        if number == LEAVE:
             stage.excuse(*hosts)
         for host in hosts if stage.has_agents else ():
             stage.box.agent(host).stop(number)
