@@ -11,6 +11,7 @@ from collections import deque
 from contextlib import suppress
 from typing import Final
 
+from pyxdp_gossip.agent import stopping
 from pyxdp_gossip.agent.agent import Agent
 from pyxdp_gossip.agent.health.load import FLOODED, FORWARDED
 from pyxdp_gossip.errors import HostError, format_count
@@ -42,7 +43,30 @@ def log_end(log: Logger, reason: str) -> None:
     log.error("ended", text=text, reason=reason)
 
 
-def warn_before_detach(agent: Agent) -> None:
+def stays_attached(agent: Agent, *, is_ctrl_c: bool) -> bool:
+    """Returns whether the programs outlive a Node, if its program has not decided that.
+
+    The program's UDP servers end with it. By default, the node therefore leaves the POP if the
+    other hosts would otherwise keep forwarding their clients to it, where they get no reply.
+    """
+    on_stop = agent.config.host.on_stop
+    stays = stopping.stays_attached(on_stop, agent.members().values(), is_ctrl_c=is_ctrl_c)
+    if stays and not on_stop:
+        with suppress(HostError, OSError):  # The program may have dropped its privileges.
+            return not agent.sessions.has_unreturnable()
+    return stays
+
+
+def log_stop(agent: Agent, *, stays: bool) -> None:
+    """Logs what the end of a Node means for the host."""
+    if stays:
+        remedy = f"run `{stopping.DETACH} FILE`, or end a Node with stop(stay_attached=False)"
+        stopping.log_stay(agent.log, remedy)
+    else:
+        _warn_before_detach(agent)
+
+
+def _warn_before_detach(agent: Agent) -> None:
     """Logs a warning if connections of this host or of a peer may depend on the XDP program."""
     peers = [member for member in agent.core.members() if member.state.active]
     sessions, has_forwarded = agent.sessions.count, True
@@ -51,8 +75,7 @@ def warn_before_detach(agent: Agent) -> None:
     if peers and (sessions or (has_forwarded and any(peer.sessions for peer in peers))):
         text = (
             f"the node is leaving the POP with {format_count(sessions, 'session')} of its own: "
-            "connections that are forwarded to this host or by it will break; to keep them during "
-            'a restart, set [host] on_stop = "stay"'
+            "connections that are forwarded to this host or by it will break"
         )
         agent.log.warning("leaving with sessions", text=text, sessions=sessions)
 

@@ -64,9 +64,7 @@ def _remove_pins(pins: Path) -> tuple[list[str], set[int]]:
     try:
         lock = FolderLock(pins)
     except RunningError:
-        raise HostError(
-            f"an agent is running with the pins in {pins}: stop it first (SIGTERM)"
-        ) from None
+        raise HostError(f"an agent is running with the pins in {pins}: stop it first") from None
     found, indexes = [], set()
     with closing(lock):
         _check_namespace(pins)

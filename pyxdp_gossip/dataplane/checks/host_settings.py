@@ -176,7 +176,7 @@ def veth_peer(setup: Setup) -> Iterator[SettingFault]:
 
 def driver(setup: Setup) -> Iterator[SettingFault]:
     """Checks whether the driver resets its link each time the agent starts or stops."""
-    is_kept = setup.config is not None and setup.config.host.on_stop == "stay"
+    is_kept = setup.config is None or setup.config.host.on_stop != "leave"
     for device in () if is_kept else _native_devices(setup):
         if warning := resets_link(device):
             yield SettingFault(warning, KEEP_PROGRAM)
@@ -294,8 +294,8 @@ def private_mounts(setup: Setup) -> Iterator[SettingFault]:
     """Checks whether the pins disappear with this process, as they do under `ip netns exec`."""
     if setup.config is not None and is_private(setup.config.dataplane.pins):
         yield SettingFault(
-            "the BPF file system is mounted only for this process, so forwarding stops if the "
-            "agent is killed",
+            "the BPF file system is mounted only for this process, so forwarding stops "
+            "with the agent",
             OWN_MOUNTS,
         )
 

@@ -5,7 +5,7 @@ import signal
 import socket
 import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -40,6 +40,20 @@ node = xg.Node(sys.argv[1])
 name = bytes([node.host_id])
 print(node)
 """
+CLAIMING = """
+import logging, signal, socket, sys
+import pyxdp_gossip as xg
+logging.basicConfig(level="INFO")
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+with socket.socket(type=socket.SOCK_DGRAM) as server, xg.Node(sys.argv[1]) as node:
+    server.bind((sys.argv[2], 4000))
+    node.wait_synced()
+    print("serving")
+    while True:
+        client = server.recvfrom(1)[1]
+        node.claim(xg.Session.udp(client, node.config.services[0]))
+        server.sendto(bytes([node.host_id]), client)
+"""
 WITH = "with node: asyncio.run(serve())"
 ASYNC_WITH = "asyncio.run(serve_with_node())"
 NO_STOP = "node.start(); asyncio.run(serve())"
@@ -53,10 +67,14 @@ for _ in range(16):
 """
 
 
+def settings_of_init():
+    service = {"vip": names.VIP4, "port": 80, "protocol": "tcp"}
+    return agents.init_settings() | {"service": [service]}
+
+
 def launch(box, host, code, on_signal="", name="server", **host_keys):
     """Starts a program with the file that `init` writes, and further keys in [host]."""
-    settings = agents.init_settings()
-    settings["service"] = [{"vip": names.VIP4, "port": 80, "protocol": "tcp"}]
+    settings = settings_of_init()
     settings["host"] = settings.get("host", {}) | host_keys
     box.agent(host).configure(settings)
     argv = [sys.executable, "-Buc", code, str(box.agent(host).config), on_signal]
@@ -119,29 +137,74 @@ def connect():
     ids=["with", "async with", "exit"],
 )
 @pytest.mark.linux61
-def test_deployment_with_on_stop_stay_keeps_other_hosts_clients(make_box, connect, main):
+def test_deployment_keeps_other_hosts_clients(make_box, connect, main):
     box = make_box(hosts=2, proxy="none")
-    server, _ = serve(box, main, on_stop="stay")
+    server, _ = serve(box, main)
     clients = connect(box, 2)
     server.send(signal.SIGTERM)
     output = output_of(server)
     assert set(map(reply_to, clients)) == {2}
     assert "leaving with sessions" not in output
     assert "ERROR ended" not in output
-    wait_logged(launch(box, 1, SERVER + main, name="next", on_stop="stay"), "serving with")
+    wait_logged(launch(box, 1, SERVER + main, name="next"), "serving with")
     assert set(map(reply_to, clients)) == {2}
 
 
 @pytest.mark.linux61
-def test_deployment_without_on_stop_detaches_and_warns(make_box, connect):
+def test_deployment_with_on_stop_leave_detaches_and_warns(make_box, connect):
     box = make_box(hosts=3, proxy="none")
-    forwarder, _, bystander = serve(box)
+    forwarder, _, bystander = serve(box, on_stop="leave")
     clients = connect(box, 2)
     bystander.send(signal.SIGTERM)
     assert "leaving with sessions" not in output_of(bystander)
     forwarder.send(signal.SIGTERM)
     assert "WARNING leaving with sessions" in output_of(forwarder)
     assert set(map(reply_to, clients)) == {"reset"}
+
+
+def test_restart_of_an_agent_by_sigterm_keeps_other_hosts_clients(make_box, connect):
+    box = make_box(hosts=2, proxy="none")
+    wait_logged(launch(box, 2, SERVER + WITH), "serving with")
+    box.start_agent(1, settings_of_init())
+    clients = connect(box, 2)
+    assert box.agent(1).stop(signal.SIGTERM) == 0
+    assert set(map(reply_to, clients)) == {2}
+    box.start_agent(1, settings_of_init())
+    assert set(map(reply_to, clients)) == {2}
+
+
+@pytest.mark.parametrize(("encapsulation", "stays"), [("gue", True), ("vxlan", False)])
+def test_claimed_clients_of_an_ended_program_get_another_server(make_box, encapsulation, stays):
+    """The claims never expire, so only the end of the program can free the client."""
+    box, settings = make_box(hosts=2, proxy="none"), agents.init_settings(hand_off=False)
+    settings["dataplane"]["encapsulation"] = encapsulation
+    settings["gossip"]["idle_timeout_s"] = 0
+    settings["service"] = [{"vip": names.VIP4, "port": 4000, "protocol": "udp", "sessions": "none"}]
+    servers = []
+    for host in box.host_ids:
+        box.agent(host).configure(settings)
+        argv = [sys.executable, "-Buc", CLAIMING, str(box.agent(host).config), names.VIP4]
+        servers.append(box.start_on_host(host, "server", argv))
+        wait_logged(servers[-1], "serving")
+    with inside(box.client_namespace(1)):
+        client = socket.socket(type=socket.SOCK_DGRAM)
+
+    def answering_host():
+        with suppress(TimeoutError, ConnectionRefusedError):
+            return reply_to(client)
+
+    with client:
+        client.settimeout(1)
+        client.connect((names.VIP4, 4000))
+        box.set_next_hops([2])
+        assert wait_for(answering_host, "a reply") == 2
+        wait_for(lambda: any(one["sessions"] for one in box.status(1)["members"]), "the claim")
+        box.set_next_hops([1])
+        assert wait_for(answering_host, "a forwarded reply") == 2
+        servers[1].send(signal.SIGTERM)
+        output = output_of(servers[1])
+        wait_for(lambda: answering_host() == 1, "a reply of the other server")
+    assert ("still attached" in output) == stays
 
 
 @pytest.mark.parametrize(

@@ -82,7 +82,7 @@ def test_detach_is_refused_while_the_agent_runs(host: AgentHost) -> None:
     status, output, error = detach(host)
     assert (status, output) == (2, "")
     assert str(host.pins) in error
-    assert "SIGTERM" in error
+    assert "stop it first" in error
     assert host.attached() == EVERYTHING
     host.stop(agent)
 

@@ -37,12 +37,19 @@ def host(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
 
 
 def faults(
-    check: str, device: Link, attached: str = "native", *, pulls: bool = False, **plane: str
+    check: str,
+    device: Link,
+    attached: str = "native",
+    *,
+    pulls: bool = False,
+    on_stop: str | None = None,
+    **plane: str,
 ) -> list[SettingFault]:
     config = Config.lan(
         host_id=1, interface=device.name, services=[Service("198.51.100.1", 443, "tcp")],
         insecure=True, tables={"dataplane": plane},
     )  # fmt: skip
+    config = replace(config, host=replace(config.host, on_stop=on_stop))
     uplink: Any = SimpleNamespace(name=device.name, link=device, device=device)
     [find] = [candidate.find for candidate in CHECKS if candidate.name == check]
     return list(find(Setup(uplink, attached, config, 4, (), pulls)))
@@ -121,8 +128,14 @@ def test_ports_of_a_bond_are_checked(
 ) -> None:
     """bond_xdp_set() installs the program on each port."""
     host.ports = [link("veth", "port0", mtu), link(driver, "port1", mtu)]
-    [found] = faults(check, link("bond", "bond0", mtu))
+    [found] = faults(check, link("bond", "bond0", mtu), on_stop="leave")
     assert expected in f"{found.text}; {found.remedy}"
+
+
+@pytest.mark.usefixtures("host")
+@pytest.mark.parametrize("on_stop", [None, "stay", "leave"])
+def test_link_resets_are_reported_only_if_a_restart_detaches(on_stop: str | None) -> None:
+    assert bool(faults("driver", link("i40e"), on_stop=on_stop)) == (on_stop == "leave")
 
 
 @pytest.mark.usefixtures("host")

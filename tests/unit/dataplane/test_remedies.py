@@ -52,7 +52,7 @@ class Host:
     has_lro: bool = True
     is_striding: bool = True
     mode: str = "auto"
-    on_stop: str = ""
+    on_stop: str = "leave"
 
     @property
     def links(self) -> list[netlink.Link]:
@@ -75,7 +75,7 @@ class Host:
     @property
     def config(self) -> Config:
         return Config.from_dict({
-            "host": {"interface": "eth0"} | ({"on_stop": self.on_stop} if self.on_stop else {}),
+            "host": {"interface": "eth0", "on_stop": self.on_stop},
             "gossip": {"insecure": True} | ({} if self.has_group else {"members": ["10.8.0.11"]}),
             "dataplane": {"mode": self.mode},
         })  # fmt: skip
