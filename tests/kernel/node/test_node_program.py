@@ -261,6 +261,7 @@ def test_exiting_child_detaches_nothing_from_its_parents_interface(
 
 @pytest.mark.full
 def test_child_may_have_a_node_of_its_own(hosts: Pair) -> None:
+    nodes.configure(hosts[1], on_stop="leave")
     text = f"""
     sys.stdout.flush()
     if os.fork() == 0:

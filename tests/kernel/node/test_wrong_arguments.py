@@ -79,11 +79,11 @@ def test_wrong_arguments_raise_and_leave_the_node_running(hosts):
         node.change_hand_off(False, ip_network("10.0.0.0/16"))
         node.claim(nodes.QUIC4)
         wait_for(lambda: peer.owner(nodes.QUIC4) == 1, "the claim")
-        peer.stop()
+        peer.stop(stay_attached=False)
         nodes.wait_for_state(node, 2, MemberState.LEFT)
         node.forget(2.0)
         assert node.members() == {}
     finally:
-        peer.stop()
-        node.stop()
+        peer.stop(stay_attached=False)
+        node.stop(stay_attached=False)
     assert node.failure is None
