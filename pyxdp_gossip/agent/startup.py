@@ -26,6 +26,7 @@ from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.gossip import GossipCore, LocalHost
+from pyxdp_gossip.gossip.events import SeedsChanged
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.messages import MemberEntry
 from pyxdp_gossip.log.adapter import Logger
@@ -126,7 +127,7 @@ def make_core(
     tunnel_format = 1 + ENCAPSULATIONS[config.dataplane.encapsulation].number
     # Read both clocks together, because the hosts align their heartbeats to the wall clock.
     wall, now = time.time_ns(), time.monotonic_ns()
-    return GossipCore(
+    core = GossipCore(
         LocalHost(config.host.id, address, port, services, tunnel_format, plane.has_predecessor),
         envelope,
         log=log,
@@ -145,8 +146,11 @@ def make_core(
             for adopted in plane.adopted_hosts
         ],
         has_group=config.gossip.group is not None,
+        port=config.gossip.port,
         make_room=make_room,
     )
+    core.handle_event(SeedsChanged(config.gossip.members), now)
+    return core
 
 
 def warn_of_settings_without_effect(config: Config, log: Logger) -> None:

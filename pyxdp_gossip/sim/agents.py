@@ -142,9 +142,11 @@ class VirtualAgents:
         inbox = host.inbox[:DATAGRAMS_PER_ITERATION]
         del host.inbox[:DATAGRAMS_PER_ITERATION]
         self.counts["deliveries"] += len(inbox)
-        host.cpu.used_ns += sum([costs.datagram_cost_ns(data) for data, _ in inbox])
+        host.cpu.used_ns += sum([costs.datagram_cost_ns(data) for data, _, _ in inbox])
         core.receive_datagrams(
-            [(data, (name_of(source), GOSSIP_PORT)) for data, source in inbox], self.now
+            [(data, (name_of(source), GOSSIP_PORT)) for data, source, _ in inbox],
+            self.now,
+            [name_of(source) for _, source, is_multicast in inbox if is_multicast],
         )
 
     def drain_core(self, host: Host, core: SimulatedCore) -> None:

@@ -163,7 +163,8 @@ class Datapath:
         for host in self._others(source):
             if not host.has_socket(client):
                 continue
-            if not self.network.is_reachable(source.id, host.id):
+            is_missed = host.id in self.network.without_multicast - source.copies_to
+            if is_missed or not self.network.is_reachable(source.id, host.id):
                 lost = True
             elif not host.accepts(source.id):
                 lost = refused = True

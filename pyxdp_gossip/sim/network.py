@@ -26,7 +26,7 @@ class SimulatedNetwork:
     Each rate is a probability that applies to every receiver separately. `blocked` holds the
     (source, target) pairs that cannot communicate, and `unblocked_at` is when the last block ended,
     in ns. A host in `clogged` receives nothing until it is unclogged, and then receives all of its
-    buffered datagrams at once.
+    buffered datagrams at once. The hosts in `without_multicast` receive only unicast.
     """
 
     random: Random
@@ -35,7 +35,8 @@ class SimulatedNetwork:
     reordering: float = 0.0
     blocked: set[tuple[int, int]] = field(default_factory=set)
     unblocked_at: int = -RECOVERY_NS
-    clogged: dict[int, list[tuple[bytes, int]]] = field(default_factory=dict)
+    clogged: dict[int, list[tuple[bytes, int, bool]]] = field(default_factory=dict)
+    without_multicast: set[int] = field(default_factory=set)
 
     def is_reachable(self, source: int, target: int) -> bool:
         """Returns whether the path from `source` to `target` is not blocked."""
@@ -62,14 +63,15 @@ class SimulatedNetwork:
             times.append(now + delay)
         return times
 
-    def buffer_if_clogged(self, target: int, data: bytes, source: int) -> bool:
+    def buffer_if_clogged(self, target: int, data: bytes, source: int, is_multicast: bool) -> bool:
         """Returns whether `target` is clogged. If so, the datagram is buffered or dropped."""
         held = self.clogged.get(target)
         if held is not None and len(held) < CLOGGED_DATAGRAMS_MAX:
-            held.append((data, source))
+            held.append((data, source, is_multicast))
         return held is not None
 
     def heal(self) -> None:
         """Ends all network faults except clogging. `Simulation.unclog` ends that for each host."""
         self.loss = self.duplication = self.reordering = 0.0
         self.blocked.clear()
+        self.without_multicast.clear()

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from random import Random
 
 from pyxdp_gossip.config.key_file import Key
@@ -17,10 +17,13 @@ SIZE = Size(buckets=1 << 10, digest_buckets=1 << 10, datagrams=4096)
 STEP_NS = 250 * MS
 
 
-def cold_pop(count: int, *, has_group: bool = True, size: Size = SIZE, **options) -> Simulation:
+def cold_pop(
+    count: int, *, has_group: bool = True, seeds: Sequence[int] = (), size: Size = SIZE, **options
+) -> Simulation:
     """Returns a POP whose agents all start now. `options` are further fields of each `Host`."""
     seed_hosts = None if has_group else frozenset({1, 2})
     pop = Simulation(Random(1), (Key(1, bytes(32)),), seed_hosts=seed_hosts)
+    pop.seeds_beside_group = seeds
     for number in range(1, count + 1):
         pop.hosts[number] = Host(number, size=size, **options)
         pop.start_agent(pop.hosts[number])

@@ -106,7 +106,8 @@ def others(context: CheckContext) -> Iterator[Finding]:
         if str(address) not in replied and address != own
     ]
     port = config.gossip.port
-    if silent:
+    # Beside a group, the members only help to find the others, and may have been retired.
+    if silent and not config.gossip.group:
         remedy = (
             "check that the agent runs there with the same key file, and that no firewall blocks "
             f"UDP port {port}"
@@ -119,7 +120,10 @@ def others(context: CheckContext) -> Iterator[Finding]:
         else:
             remedy = f"if other agents are running, check that no firewall blocks UDP port {port}"
             if config.gossip.group:
-                remedy += f", and that the network forwards multicast ({config.gossip.group})"
+                remedy += (
+                    f", and that the network forwards multicast ({config.gossip.group}) or "
+                    "[gossip] members lists one of them"
+                )
             yield Finding("others", "warning", text, remedy)
 
 
@@ -194,8 +198,7 @@ def _query_peers(config: Config, own: Address, members: tuple[Address, ...]) -> 
     with ExitStack() as stack:
         opened = GossipSocket(config.host.interface, own, gossip.group, gossip.port)
         socket = stack.enter_context(opened)
-        if gossip.group is None:
-            socket.set_destinations(members)
+        socket.set_destinations(members)
         deadline = time.monotonic() + TIMEOUT_S
         next_at = 0.0
         while (now := time.monotonic()) < deadline:

@@ -61,16 +61,16 @@ class PeerMaps:
             self._config.publish()
         self._on_template_changed()
 
-    def set_flood_copies(self, hosts: Iterable[int]) -> None:
+    def set_flood_copies(self, hosts: Iterable[int], *, skips_group: bool = False) -> None:
         """Sets the hosts to which the AF_XDP loops (plane "xsk") send a unicast copy of each flood.
 
         `hosts` lists the hosts that the flood group does not reach, or all hosts if there is no
-        flood group.
+        flood group. With `skips_group`, floods are sent as if there were none.
         """
-        copy_hosts = frozenset(hosts)
-        if copy_hosts != self._config.copy_hosts:
-            self._config.copy_hosts = copy_hosts
-            self._config.publish()
+        config, copy_hosts = self._config, frozenset(hosts)
+        if (copy_hosts, skips_group) != (config.copy_hosts, config.skips_group):
+            config.copy_hosts, config.skips_group = copy_hosts, skips_group
+            config.publish()
 
     def set_peer(self, host: int, address: Address, cookies: PeerCookies) -> None:
         """Accepts a host's tunnel packets from this outer source address."""

@@ -52,7 +52,9 @@ class Join:
         # much, because an agent that is loading its programs or gets no CPU cannot be replied to.
         self._begun_at = now
         self._has_unreadable_peer = False
-        self._backoff_ns = timing.services_ms * NS_PER_MS
+        self._has_group = context.has_group
+        self._multicast = context.multicast
+        self._backoff_ns = self._backoff_min_ns = timing.services_ms * NS_PER_MS
         self._backoff_max_ns = timing.services_most_ms * NS_PER_MS
         self._members_at = None if context.has_group else now + self._backoff_ns
         self._member_index = 0
@@ -67,6 +69,12 @@ class Join:
     def on_unreadable_peer(self) -> None:
         """Records that a peer exists, although this host cannot read that peer's datagrams."""
         self._has_unreadable_peer = True
+
+    def request_member_lists(self, now: int) -> None:
+        """Starts the requests for member lists, because multicast may not reveal all hosts."""
+        self._backoff_ns = self._backoff_min_ns
+        due = now if self._members_at is None else now + self._backoff_ns
+        self._members_at = min(due, self._members_at or due)
 
     # ---- timers ----
 
@@ -95,7 +103,8 @@ class Join:
         """Requests the member list from the next member, round robin and with exponential backoff.
 
         Without multicast, two hosts that started at the same time might otherwise never learn of
-        each other.
+        each other. With a group, the requests go to the members whose multicast is missing, and end
+        when there are none.
         """
         self._members_at = now + self._backoff_ns
         self._backoff_ns = min(2 * self._backoff_ns, self._backoff_max_ns)
@@ -104,6 +113,9 @@ class Join:
             for member in self._members
             if member.agent_is_running and member.endpoint
         ]
+        if self._has_group:
+            known = [peer for peer in known if not self._multicast.is_recent(peer[0], now)]
+            self._members_at = self._members_at if known else None
         if known:
             self._member_index += 1
             endpoint = known[self._member_index % len(known)]

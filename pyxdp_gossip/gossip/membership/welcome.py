@@ -39,6 +39,7 @@ class HelloResponder:
         self._counters = context.counters
         self._host = context.local.host
         self._has_group = context.has_group
+        self._multicast = context.multicast
         self._members = members
         self._heartbeats = heartbeats
         self._services = services
@@ -66,7 +67,8 @@ class HelloResponder:
             return False
         # Without multicast, a HELLO reaches only a few hosts, which may not include any of the
         # selected list senders. Each receiver therefore replies with its member list.
-        is_one_of_few = not self._has_group and not hello.pull
+        is_multicast = self._has_group and self._multicast.is_recent(endpoint[0], now)
+        is_one_of_few = not is_multicast and not hello.pull
         sends_list = hello.members and (
             is_one_of_few or self._is_list_sender(header.sender, hello.request)
         )

@@ -20,12 +20,16 @@ class DatagramType(IntEnum):
     """The category of a datagram, which is readable without the key.
 
     A LOG datagram waits for the receiver's next iteration. The other types wake the receiver.
+
+    A GREETING has its own type so that an agent that cannot reply refuses it. That agent would
+    otherwise take the sender for alive after each greeting, and suspect it again before the next.
     """
 
     LOG = 1
     MEMBERSHIP = 2
     SNAPSHOT = 3
     QUESTION = 4
+    GREETING = 5
 
 
 _TYPES = {kind.value: kind for kind in DatagramType}

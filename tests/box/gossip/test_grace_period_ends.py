@@ -143,7 +143,8 @@ def test_sessions_survive_while_the_switch_drops_multicast(make_box: MakeBox) ->
         for host in box.host_ids:
             port = ["bridge", "link", "set", "dev", f"h{host}", "mcast_flood", "off"]
             box.run_in(box.router_namespace(), port)
-        wait_for(lambda: set(members(box, 1)) == {"silent"}, "agents are silent")
+        wait_for(lambda: "multicast missing" in log_of(box, 1), "the fallback")
+        wait_for(lambda: set(members(box, 1)) == {"alive"}, "agents are alive")
         with Crowd(box, connections=60, seed=2) as crowd:
             crowd.wait_ready()
             box.set_next_hops([2])

@@ -95,8 +95,7 @@ def test_behind_a_filter_a_host_that_expects_others_waits(hosts: Pair) -> None:
     send_request(two.folder / "control.sock", "ready")  # The operator overrides the wait.
     wait_for(two.ready.exists, "the ready file")
     log = log_of(agent)
-    assert "7946 and multicast on xg0" in log
-    assert "firewall admits the switch's IGMP queries" in log
+    assert "7946 between the hosts; without multicast on xg0, list a running host" in log
 
 
 @pytest.mark.full

@@ -70,6 +70,15 @@ def test_unicast_members_take_the_place_of_the_group() -> None:
     assert gossip.members == (ip_address("10.8.0.11"), ip_address("10.8.0.12"))
 
 
+@pytest.mark.parametrize("seeds", [{"members": ["10.8.0.11"]}, {"members_file": "members"}])
+def test_members_beside_a_group_keep_multicast(seeds: dict[str, Any]) -> None:
+    data = minimal_config() | {"dataplane": {"plane": "xdp"}}
+    data["gossip"] |= seeds
+    gossip = Config.from_dict(data).gossip
+    assert (str(gossip.group), str(gossip.flood_group)) == ("239.192.7.1", "239.192.7.2")
+    assert gossip.members or gossip.members_file
+
+
 UNICAST = {"members": ["10.8.0.11", "10.8.0.12"], "port": 7946, "insecure": True}
 
 

@@ -173,10 +173,10 @@ class ScriptedPop(VirtualAgents):
             reached = name == target or (target is None and host is not source)
             if reached and not self.loses(source.address, name, data):
                 due = self.now + DELAY_NS[0] + self.delay(source.address, name, data) * MS
-                self.at(due, lambda host=host: self._deliver(host, data, source))
+                self.at(due, lambda host=host: self._deliver(host, data, source, target is None))
 
-    def _deliver(self, host: Host, data: bytes, source: Host) -> None:
-        host.inbox.append((data, host_at(source.address)))
+    def _deliver(self, host: Host, data: bytes, source: Host, is_multicast: bool) -> None:
+        host.inbox.append((data, host_at(source.address), is_multicast))
         self.wake(host, self.now)
 
     def forge(
