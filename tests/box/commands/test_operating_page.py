@@ -258,7 +258,8 @@ class Operator:
             with self.path(host, "etc/hosts").open("a") as hosts:
                 hosts.write(f"{addresses[1]} proxy-2.example.net\n")
             self.path(host, "run/pop/members").write_text("\n".join(addresses[1:]))
-        self.edit('[gossip]\nkey_file = "gossip.key"\n', code)
+        written = self.path(1, CONFIG).read_text()
+        self.edit(written[written.index("[gossip]") : written.index("[dataplane]")], code)
         self.enable()
         self.stray()
 

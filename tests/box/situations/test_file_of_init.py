@@ -18,6 +18,8 @@ from tests.box.situations.runner.stage import Stage
 from tools.paths import ROOT
 
 OF_THE_BOX = {"host.id", "dataplane.pins", "dataplane.cgroup", "control.socket", "gossip.key_file"}
+# The box uses the same group by default. It lists no member beside it, which 0.7.0 would refuse.
+OF_THE_BOX |= {"gossip.group", "gossip.members"}
 
 
 def keys_of(path: Path) -> dict[str, Any]:
@@ -42,6 +44,7 @@ def test_situation_has_the_file_that_init_writes(make_box: MakeBox, tmp_path: Pa
     written = run_init(box, tmp_path)
     agent.configure(stage.settings[1])
     assert keys_of(agent.config) == keys_of(written)
+    assert Config.load(agent.config).gossip.group == Config.load(written).gossip.group
     assert set(Config.load(agent.config).services) == set(Config.load(written).services)
 
     agent.configure(Stage(box, situation, has_agents=True, hand_off=False).settings[1])

@@ -13,6 +13,7 @@ from prometheus_client import CollectorRegistry
 
 from pyxdp_gossip.cli.export.server import MetricsServer
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.config.gossip import DEFAULT_GROUPS
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.world import PORT, VIPS, State
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost
@@ -74,11 +75,13 @@ def test_init_without_a_vip_writes_lines_that_work_when_uncommented(
     assert "NO SERVICE" in output.splitlines()[0]
     assert "[gossip] members" in output
     path = lone_agent.folder / "etc" / "pop.toml"
-    assert (Config.load(path).services, Config.load(path).gossip.members) == ((), ())
+    config = Config.load(path)
+    assert (config.services, config.gossip.group) == ((), DEFAULT_GROUPS[version])
+    assert len(config.gossip.members) == (version == 4)  # The host has no IPv6 address.
     written = path.read_text()
     path.write_text(written.replace("#plane", "plane"))
     assert Config.load(path).dataplane.plane == "xdp"
-    # `members` replaces multicast, which `group` and that plane need.
+    # Without `group`, there is no multicast, which that plane needs.
     lines = (
         line for line in written.splitlines() if not line.startswith(("# ", "group", "#plane"))
     )
