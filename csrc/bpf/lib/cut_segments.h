@@ -93,7 +93,9 @@ static __always_inline int write_cuts(struct __sk_buff *skb, struct packet_buffe
 {
 	if (bpf_skb_load_bytes(skb, XG_ETH_LEN, buffer->bytes,
 			       XG_MASKED(packet->ip_len - 1, 0xffff) + 1ull) ||
-	    (is_offloaded && end_offloads(skb)))
+	    (is_offloaded && end_offloads(skb)) ||
+	    /* write_cut() stores the outer headers before it sets the length. */
+	    (skb->len < XG_TEMPLATE_BYTES && bpf_skb_change_tail(skb, XG_TEMPLATE_BYTES, 0)))
 		return -1;
 	buffer->payload_sum = payload_sum(buffer, packet, is_offloaded);
 	for (__u32 number = 0; number < XG_FRAGMENTS_MAX && number < buffer->cut.count; number++)
