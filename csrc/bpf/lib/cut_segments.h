@@ -73,6 +73,20 @@ __noinline int write_cut(struct __sk_buff *skb, struct packet_buffer *buffer,
 	       bpf_skb_store_bytes(skb, outer_len + header_len, buffer->bytes + at, len, 0);
 }
 
+/* Returns whether the kernel has left a segment's checksum to the NIC. The field alone cannot tell,
+ * because a damaged segment may have the same value. But only such an skb ignores an update that
+ * does not concern the pseudo-header (inet_proto_csum_replace4()). */
+static __always_inline int is_checksum_offloaded(struct __sk_buff *skb,
+						 const struct xg_packet *packet)
+{
+	const __u32 at = packet->l4_offset + offsetof(struct xg_tcp, check_be);
+	__u16 before, after;
+
+	return is_checksum_partial(skb, packet) && !bpf_skb_load_bytes(skb, at, &before, 2) &&
+	       !bpf_l4_csum_replace(skb, at, 0, 1, 2) && !bpf_skb_load_bytes(skb, at, &after, 2) &&
+	       !bpf_skb_store_bytes(skb, at, &before, 2, 0) && after == before;
+}
+
 /* Returns the sum of the payload that the checksum field stands for. Where the checksum is
  * offloaded, that is the sum which would make the field right, so the pieces get new checksums. */
 static __always_inline __u32 payload_sum(struct packet_buffer *buffer,

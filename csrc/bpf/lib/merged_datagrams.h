@@ -192,7 +192,7 @@ static __always_inline enum xg_verdict send_merged(struct __sk_buff *skb,
 	if (remove_tags(skb, frame, tmpl) || parse_skb(skb, &packet) != XG_PARSE_OK)
 		return XG_COUNT_merged_lost;
 	packet.path = frame->path;
-	return send_cut(skb, &packet, tmpl, skb->gso_size || is_checksum_partial(skb, &packet));
+	return send_cut(skb, &packet, tmpl, skb->gso_size || is_checksum_offloaded(skb, &packet));
 }
 
 #endif
