@@ -127,7 +127,11 @@ __noinline enum xg_verdict send_cut(struct __sk_buff *skb, const struct xg_packe
 	struct packet_buffer *buffer;
 	int has_failed;
 
-	if (!packet || !tmpl || !(buffer = take_buffer()))
+	if (!packet || !tmpl)
+		return XG_COUNT_too_big;
+	if (xg_cut_lacks_sum(tmpl, packet))
+		return XG_COUNT_no_checksum;
+	if (!(buffer = take_buffer()))
 		return XG_COUNT_too_big;
 	has_failed = !plan_cut_of_skb(skb, packet, xg_inner_mtu(tmpl), &buffer->cut) ||
 		     write_cuts(skb, buffer, packet, tmpl, is_offloaded);
