@@ -92,6 +92,16 @@ __noinline int may_cut(struct xdp_md *ctx, const struct xg_packet *packet, __u32
 				     (void *)(long)ctx->data_end, packet, mtu).count;
 }
 
+/* Returns whether a stray is a multi-buffer segment to cut, which a loop cannot do. */
+static __always_inline int is_jumbo_to_cut(struct xdp_md *ctx, const struct xg_packet *packet,
+					   __u32 index)
+{
+	const struct xg_template *tmpl;
+
+	return packet->beyond && (tmpl = bpf_map_lookup_elem(&templates, &index)) &&
+	       may_cut(ctx, packet, xg_inner_mtu(tmpl));
+}
+
 /* Handles a packet that exceeds `mtu`, the size in bytes of the largest inner packet on its path.
  * Returns the verdict, XG_REDIRECTED or XG_LEFT_TO_FILTER. */
 static __always_inline enum xg_verdict handle_too_big(struct xdp_md *ctx,
