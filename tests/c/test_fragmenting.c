@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause
 /*
- * Tests that a packet without DF that exceeds the path MTU is sent as fragments that reassemble.
+ * Tests that a packet that exceeds the path MTU is sent as fragments or pieces that reassemble.
  */
 #include "forward_world.h"
 
@@ -268,6 +268,62 @@ static void test_a_note_counts_in_the_loop_only(void)
 	destroy(&f);
 }
 
+/* Cuts a segment in a block of its exact size. Returns the number of pieces. */
+static uint32_t cut_segment(struct xg_forwarder *f, const uint8_t *bytes, uint32_t len,
+			    uint32_t header_len)
+{
+	const uint32_t mtu = templates[TO_2].mtu - OVERHEAD;
+	uint32_t at = XG_ETH_LEN + header_len, count = 0;
+	uint8_t *block;
+	struct xg_frame frame = place(bytes, len, HEADROOM, &block);
+
+	f->spare_frames = XG_FRAGMENTS_MAX;
+	assert(xg_forward_burst(f, &frame, 1) == 0);
+	for (; frame.result.fragments; count++) {
+		uint8_t *out = malloc(GUE_IPV4_LEN + mtu);
+		struct xg_frame piece = { .data = out + GUE_IPV4_LEN, .len = mtu,
+					  .headroom = GUE_IPV4_LEN };
+		uint32_t payload;
+
+		assert(xg_forward_fragment(f, &frame, &piece) == 0);
+		payload = piece.len - GUE_IPV4_LEN - header_len;
+		assert(payload > 0 && at + payload <= len);
+		assert(memcmp(piece.data + GUE_IPV4_LEN + header_len, bytes + at, payload) == 0);
+		at += payload;
+		free(out);
+	}
+	assert(!count || at == len);
+	free(block);
+	return count;
+}
+
+static void test_segments_of_any_length_are_cut_into_the_fewest_pieces(uint8_t family)
+{
+	const uint32_t header_len = (family == 4 ? XG_IPV4_LEN : XG_IPV6_LEN) + XG_TCP_LEN;
+	struct xg_forwarder f = make();
+	struct recipe s = tcp(family, OWNER_2, ACK);
+
+	f.can_fragment = 1;
+	for (s.payload = 1; s.payload < 300; s.payload++) {
+		uint8_t bytes[FRAME_MAX];
+		const uint32_t len = build(&s, bytes);
+
+		bytes[XG_ETH_LEN + header_len - 8] = 0x50;	/* The data offset. */
+		if (family == 4)
+			bytes[XG_ETH_LEN + 6] = 0x40;	/* DF */
+		for (uint32_t room = 0; room < s.payload; room++) {
+			const uint32_t even = room & ~1u;
+			const uint32_t count = even ? (s.payload + even - 1) / even : 0;
+
+			templates[TO_2].mtu = (uint16_t)(OVERHEAD + header_len + room);
+			assert(cut_segment(&f, bytes, len, header_len) ==
+			       (count <= XG_FRAGMENTS_MAX ? count : 0));
+		}
+	}
+	templates[TO_2].mtu = MTU;
+	destroy(&f);
+}
+
 int main(void)
 {
 	test_fragments_of_any_length_and_mtu_add_up();
@@ -280,6 +336,8 @@ int main(void)
 	test_a_note_counts_in_the_loop_only();
 	test_a_gap_beyond_the_frame_is_refused(120);
 	test_a_gap_beyond_the_frame_is_refused(UINT16_MAX);
+	test_segments_of_any_length_are_cut_into_the_fewest_pieces(4);
+	test_segments_of_any_length_are_cut_into_the_fewest_pieces(6);
 	puts("ok");
 	return 0;
 }

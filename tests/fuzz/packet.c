@@ -11,8 +11,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	struct xg_frame frame;
 	uint8_t *block;
 
-	if (!f.templates)
+	if (!f.templates) {
 		f = make();
+		f.can_fragment = 1;
+	}
+	f.spare_frames = UINT32_MAX;
 	if (size < 1 || size > FRAME_MAX)
 		return 0;
 	/* The first byte is the size of the headroom. */
@@ -21,6 +24,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 		assert(packet.l3_offset < frame.len && packet.l4_offset <= frame.len);
 	assert(xg_forward_burst(&f, &frame, 1) == 0);
 	assert(frame.data >= block && frame.data + frame.len <= block + data[0] + size - 1);
+	while (frame.result.fragments) {
+		uint8_t out[XG_TEMPLATE_BYTES + MTU];
+		struct xg_frame piece = { .data = out + XG_TEMPLATE_BYTES, .len = MTU,
+					  .headroom = XG_TEMPLATE_BYTES };
+
+		assert(xg_forward_fragment(&f, &frame, &piece) == 0);
+		assert(piece.len <= XG_ETH_LEN + XG_VLAN_LEN + MTU);
+	}
 	free(block);
 	return 0;
 }

@@ -80,6 +80,9 @@ def seeds(name: str) -> Iterator[bytes]:
     """Yields a target's seed inputs: golden packets, preceded by the target's option bytes."""
     if name == "packet":
         yield from (b"\x80" + row.frame for row in (*plain_rows(), *quic_rows()))
+        for packet in to_services(bytes(1600)):  # These are cut or fragmented.
+            ether_type = b"\x08\x00" if packet[0] == 0x45 else b"\x86\xdd"
+            yield b"\x80" + bytes(12) + ether_type + packet
     elif name == "plain_frames":
         for packet, choice in product(to_services(bytes(24)), range(32)):
             ether_type = b"\x08\x00" if packet[0] == 0x45 else b"\x86\xdd"

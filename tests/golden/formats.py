@@ -22,7 +22,7 @@ from scapy.layers.vxlan import VXLAN
 from scapy.packet import Raw
 
 from tests.golden.formats_world import flavoured_route, flavoured_world, in_family
-from tests.golden.packets import Golden, colons, ethernet, ip, tcp, udp
+from tests.golden.packets import Golden, colons, ethernet, ip, signed, tcp, udp
 from tests.golden.too_big import df, too_big_error
 from tests.golden.world import (
     CLIENTS,
@@ -198,7 +198,7 @@ def sent_rows(flavour: Flavour) -> Iterator[Golden]:
         frame = bytes(ethernet() / ip(family) / tcp(State.OTHER) / Raw(bytes(payload_max)))
         yield row(f"IPv{family}, just fits", frame, "stray_forwarded",
                   encapsulated(flavour, frame, ROUTES[PEER]))  # fmt: skip
-        frame = bytes(ethernet() / df(family) / tcp(State.OTHER) / Raw(bytes(payload_max + 1)))
+        frame = bytes(ethernet() / df(family) / signed(State.OTHER) / Raw(bytes(payload_max - 19)))
         icmp_error = too_big_error(family, frame, MTU - flavour.overhead)
         yield row(f"IPv{family}, a byte too big", frame, "too_big_answered", icmp_error)
 

@@ -3,6 +3,7 @@
 
 Scapy computes the expected fragments. Without a loop, the XDP program sends an ICMP error to the
 sender instead. The rows are independent, except that a first fragment must precede its later ones.
+The TCP segments are those that cannot be cut (cutting.py).
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from scapy.layers.inet6 import IPv6, IPv6ExtHdrFragment, fragment6
 from scapy.layers.l2 import Ether
 from scapy.packet import Raw
 
-from tests.golden.packets import OVERHEAD, TAGS, encapsulated, ethernet, ip, tcp, udp
+from tests.golden.packets import OVERHEAD, TAGS, encapsulated, ethernet, ip, signed, tcp, udp
 from tests.golden.too_big import too_big_error
 from tests.golden.world import (
     FLOOD,
@@ -106,8 +107,8 @@ def _fragmented_rows() -> Iterator[FragmentedRow]:
     for state, (_, mtu) in PATHS.items():
         fits = mtu - OVERHEAD
         for more in (1, 7, 8, 9, 100):
-            payload = _payload(fits - 40 + more)
-            frame = ethernet() / ip(4, id=4660) / tcp(state) / payload
+            payload = _payload(fits - 60 + more)
+            frame = ethernet() / ip(4, id=4660) / signed(state) / payload
             yield ipv4_row(f"{state.name}, flood or stray, {more} bytes too many", frame, state)
     for state in (State.OTHER, State.SMALL_PATH, State.SCANT_PATH, State.OTHER_VLAN):
         frame = ethernet() / ip(4, id=1) / udp(state) / _payload(1600)
@@ -124,14 +125,18 @@ def _fragmented_rows() -> Iterator[FragmentedRow]:
             frame = ethernet() / ip(6) / udp(state) / payload
             yield ipv6_row(f"UDP over IPv6 to {state.name}, {more} bytes too many", frame, state)
     for kind, tags in TAGS.items():
-        frame = ethernet(*tags) / ip(4, id=3, tos=0xBB) / tcp(State.OTHER) / _payload(1600)
+        frame = ethernet(*tags) / ip(4, id=3, tos=0xBB) / signed(State.OTHER) / _payload(1600)
         yield ipv4_row(f"too big without DF, {kind}", frame, State.OTHER, tags)
         frame = ethernet(*tags) / ip(6) / udp(State.OTHER) / _payload(1600)
         yield ipv6_row(f"UDP over IPv6, {kind}", frame, State.OTHER, tags)
-    padded = ethernet() / ip(4, id=4) / tcp(State.SMALL_PATH) / _payload(1450)
+    padded = ethernet() / ip(4, id=4) / signed(State.SMALL_PATH) / _payload(1450)
     yield ipv4_row("without DF, padding", bytes(padded) + b"\xee" * 9, State.SMALL_PATH)
     router_alert = ip(4, id=5, options=b"\x94\x04\x00\x00")
-    frame = ethernet() / router_alert / tcp(State.OTHER) / _payload(1600)
+    frame = ethernet() / router_alert / signed(State.OTHER) / _payload(1600)
     yield ipv4_row("without DF, an option that all fragments get", frame, State.OTHER)
+    first = ethernet() / ip(4, id=7, flags="MF") / tcp(State.SMALL_PATH) / _payload(1452)
+    yield ipv4_row("without DF, TCP in a first fragment", first, State.SMALL_PATH)
+    reset = ethernet() / ip(4, id=8) / tcp(State.SMALL_PATH, "R") / _payload(1450)
+    yield ipv4_row("without DF, a reset with data", reset, State.SMALL_PATH)
     syn = ethernet() / ip(4, id=6) / tcp(State.SMALL_PATH, "S") / _payload(1450)
     yield ipv4_row("without DF, a SYN with data", syn, State.SMALL_PATH)

@@ -104,6 +104,11 @@ def tcp(state: State, flags: str = "A", **fields: Any) -> Any:
     return TCP(flags=flags, seq=0x01020304, ack=0x11121314, **ports)
 
 
+def signed(state: State, flags: str = "A", **fields: Any) -> Any:
+    """Returns a TCP header of 40 bytes with a TCP-MD5 signature. Such a segment is never cut."""
+    return tcp(state, flags, options=[(19, bytes(range(16)))], **fields)
+
+
 def udp(state: State, **fields: Any) -> Any:
     """Returns a UDP header to the service. Its source port selects the table entry for `state`."""
     return UDP(**({"sport": state.client_port, "dport": PORT} | fields))

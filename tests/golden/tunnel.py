@@ -18,7 +18,7 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Dot1AD, Dot1Q, Ether
 from scapy.packet import Raw
 
-from tests.golden.packets import Golden, colons, encapsulated, ip, patched, row, tcp, udp
+from tests.golden.packets import Golden, colons, encapsulated, ip, patched, row, signed, tcp, udp
 from tests.golden.too_big import df
 from tests.golden.world import (
     CLIENTS,
@@ -192,7 +192,7 @@ def unknown_rows() -> Iterator[Golden]:
         tagged = tunnelled(ack, tags=(Dot1Q(vlan=5),))
         yield row(f"{name}, misdirected behind a tag", tagged, "misdirected_flooded",
                   output=reflooded(ack))  # fmt: skip
-        huge = df(family) / tcp(State.OWN) / Raw(bytes(1540))
+        huge = df(family) / signed(State.OWN) / Raw(bytes(1520))
         yield row(f"{name}, misdirected, too big to flood", tunnelled(huge), "too_big")
 
 

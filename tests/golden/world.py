@@ -11,7 +11,7 @@ from typing import Final
 from pyxdp_gossip.forward.quic_lb import QuicLb
 from pyxdp_gossip.session import Sessions
 from tests.model.data_path import UNOWNED, Entry, Peer, Route, World
-from tests.model.quic import continues_connection, reader
+from tests.model.quic import continues_connection, opens_connection, reader
 
 Address = IPv4Address | IPv6Address
 
@@ -183,4 +183,5 @@ def golden_world(*, agent_alive: bool = True, flood: bool = True) -> World:
         continues_connection=lambda slot, datagram: (
             slot in SESSIONS and continues_connection(datagram)
         ),
+        opens_connection=lambda slot, datagram: slot in SESSIONS and opens_connection(datagram),
     )

@@ -16,6 +16,7 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
 from tests.model import odd as model_odd
+from tests.model.cutting import cut
 from tests.model.formats import (
     GUE_IPV4,
     PATH,
@@ -84,7 +85,7 @@ def _no_socket(_: Packet) -> bool:
     return False
 
 
-def _never_continues(_slot: int, _datagram: bytes) -> bool:
+def _never(_slot: int, _datagram: bytes) -> bool:
     return False
 
 
@@ -100,7 +101,8 @@ class World:
         relay: The route to a host that floods on behalf of this one. It is used if there is no
             flood group, in which case `flood_group` is 0.0.0.0 and `flood` is None.
         fragments: The decisions for recent first fragments, or None to record none.
-        sent: Collects the fragments that an AF_XDP loop sends. It is None if there is no loop.
+        sent: Collects the pieces and fragments that an AF_XDP loop sends. It is None if there is
+            neither a loop nor a tc program.
         observed: The slots of the services that only observe.
         has_earlier_connections: Whether a forwarded SYN finds its client's earlier connection.
             `replay` assumes that, and the XDP program looks up the socket.
@@ -122,7 +124,8 @@ class World:
     flavour: Flavour = GUE_IPV4
     has_socket: Callable[[Packet], bool] = field(default=_no_socket)
     quic_host: Callable[[int, bytes, Packet, bool], int | None] = field(default=_no_quic_host)
-    continues_connection: Callable[[int, bytes], bool] = field(default=_never_continues)
+    continues_connection: Callable[[int, bytes], bool] = field(default=_never)
+    opens_connection: Callable[[int, bytes], bool] = field(default=_never)
     fragments: dict[model_odd.FragmentKey, model_odd.First] | None = None
     sent: list[bytes] | None = None
     observed: frozenset[int] = frozenset()
@@ -183,12 +186,17 @@ def wrap(
 ) -> tuple[str, bytes]:
     """Encapsulates a packet, and returns the verdict and the output frame.
 
-    A packet that exceeds the path MTU is fragmented if there is a loop and that is allowed.
+    A packet that exceeds the path MTU is cut or fragmented if there is a loop and that is allowed.
     Otherwise it is turned into an ICMP error or, if that is not allowed either, dropped.
     """
     fits = route.mtu - world.flavour.overhead
     inner = frame[packet.l3 : packet.l3 + packet.length]
     if packet.length > fits and world.sent is not None:
+        if parts := cut(packet, frame, fits):
+            if world.flavour.checksum and not has_checksum(inner, packet):
+                return "no_checksum", frame
+            world.sent += [encapsulate(world, route, part, piece, mark) for piece, part in parts]
+            return "fragmented", frame
         parts = pieces(packet, frame, fits)
         model_odd.remember(world, frame, packet, route, mark)
         for number, (piece, part) in enumerate(parts):
@@ -324,6 +332,9 @@ def _run_datagram(
     route = world.routes.get(id_host) if id_host in world.active else None
     if route is not None and id_host != owner:
         return wrap(world, route, frame, packet, 0, "quic_forwarded")
+    may_reopen = is_elsewhere and route is None and world.flavour.name in ("gue", "geneve")
+    if may_reopen and world.opens_connection(service, _payload(frame, packet)):
+        return "passed_udp_new", frame
     return _run_elsewhere(world, owner, frame, packet) if is_elsewhere else (otherwise, frame)
 
 

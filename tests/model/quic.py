@@ -86,6 +86,12 @@ def continues_connection(datagram: bytes) -> bool:
     return not datagram[0] & 0x80 or types.startswith(("H", "IH"))
 
 
+def opens_connection(datagram: bytes) -> bool:
+    """Returns whether a datagram has 0-RTT data, or an Initial packet without a Handshake one."""
+    types = "".join(types_of(datagram))
+    return types.startswith(("I", "Z")) and not types.startswith("IH")
+
+
 def reader(
     slots: frozenset[int], layouts: Iterable[QuicLb]
 ) -> Callable[[int, bytes, Packet, bool], int | None]:

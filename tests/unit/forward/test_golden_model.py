@@ -47,7 +47,7 @@ NEED_A_KERNEL = {
     "merged_lost",
 }
 OF_OTHER_FORMATS = {"no_checksum"}  # tests/golden/formats.py
-NEED_A_LOOP = {"fragmented"}  # tests/golden/fragmenting.py
+NEED_A_LOOP = {"fragmented"}  # tests/golden/cutting.py and fragmenting.py
 
 
 ROWS = {

@@ -17,15 +17,19 @@ from hypothesis import strategies as st
 import pyxdp_gossip as xg
 from pyxdp_gossip.forward.stats import VERDICTS
 from tests.examples import examples
+from tests.golden.cutting import cut_rows
 from tests.golden.formats import FLAVOURS, flavoured_world, format_rows
 from tests.golden.fragmenting import fragmented_rows
 from tests.golden.odd import unusual_rows
-from tests.golden.world import SERVICES, VIPS
+from tests.golden.world import SERVICES, VIPS, golden_world
+from tests.model.data_path import run
+from tests.model.parser import TCP, parse_ipv6
 from tests.unit.forward.golden_forwarding import forwarded, golden_forwarder, rows_without_tunnel
 from tests.unit.forward.golden_receiver import receiving_forwarder
 from tests.unit.forward.tunnel_formats import name_of
 
 HEADROOM = 104
+MORE_FRAGMENTS = 0x20
 SLOTS = {
     slot: xg.Service(VIPS[family], port, protocol)
     for (family, protocol, port), slot in SERVICES.items()
@@ -48,6 +52,25 @@ def laid_out(frames):
     return memory, places
 
 
+def uncut(flavour, frames):
+    """Omits the segments that `forward` cuts, for which `forward_in_place` has no room."""
+    world = flavoured_world(flavour)
+    forwarder = receiving_forwarder(world)
+
+    def is_cut(frame):
+        ((verdict, _),) = forwarder.forward([frame])
+        if verdict == "no_checksum":  # In place, an oversized segment gets its ICMP error first.
+            return run(world, bytes(frame))[0] != verdict
+        if verdict != "fragmented":
+            return False
+        first = forwarder.fragments(frame)[0]
+        inner = first[14 + 4 * (first[12:14] == b"\x81\x00") + flavour.overhead :]
+        is_ipv4 = inner[0] >> 4 == 4
+        return not inner[6] & MORE_FRAGMENTS if is_ipv4 else parse_ipv6(inner, 0).protocol == TCP
+
+    return [frame for frame in frames if not is_cut(frame)]
+
+
 def compare_with_forward(flavour, frames, flood):
     """Asserts equal verdicts, bytes, order and counters. Returns the verdicts."""
     ours, oracle = (receiving_forwarder(flavoured_world(flavour), flood=flood) for _ in range(2))
@@ -67,7 +90,7 @@ def compare_with_forward(flavour, frames, flood):
 
 @pytest.mark.parametrize("flavour", FLAVOURS, ids=name_of)
 def test_in_place_agrees_with_forward_on_all_golden_frames(flavour):
-    verdicts = compare_with_forward(flavour, frames_of(flavour), flood=True)
+    verdicts = compare_with_forward(flavour, uncut(flavour, frames_of(flavour)), flood=True)
     assert verdicts >= {"stray_forwarded", "fragmented", "too_big_answered", "delivered_syn"}
 
 
@@ -81,7 +104,24 @@ def test_in_place_agrees_with_forward_on_mutated_bursts(flavour, count, flood, r
         frame[random.randrange(min(len(frame), 150))] = random.randrange(256)
     for frame in frames[::7]:
         del frame[random.randrange(150) :]
-    compare_with_forward(flavour, frames, flood)
+    compare_with_forward(flavour, uncut(flavour, frames), flood)
+
+
+def test_segment_that_only_cutting_could_send_gets_the_icmp_error():
+    """One that may be fragmented remains, for `fragments` to cut."""
+    forwarder, verdicts = golden_forwarder(), set()
+    for row in cut_rows():
+        memory, places = laid_out([row.frame])
+        is_sent = forwarder.forward_in_place(memory, places)
+        output = memory[places[0] : places[0] + places[1]]
+        if "without DF" in row.description or "fragments omit" in row.description:
+            assert (forwarder.remaining()[0][0], output) == ("fragmented", row.frame)
+        else:
+            verdict = "too_big_answered" if is_sent else forwarder.remaining()[0][0]
+            assert (verdict, output) == run(golden_world(), row.frame), row.description
+            verdicts.add(verdict)
+        assert forwarder.fragments(row.frame) == list(row.outputs), row.description
+    assert "too_big_answered" in verdicts
 
 
 def test_remaining_frames_have_the_keys_of_their_sessions():
