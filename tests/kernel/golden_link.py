@@ -12,6 +12,7 @@ from scapy.layers.inet import IP, fragment
 from scapy.packet import Raw
 
 from pyxdp_gossip.forward.stats import VERDICTS
+from tests.golden.formats_world import GROUP6_MAC
 from tests.golden.packets import Golden, ethernet, ip, plain_rows, udp
 from tests.golden.quic import quic_rows
 from tests.golden.too_big import too_big_rows
@@ -27,6 +28,7 @@ from tests.waiting import wait_for
 ALL_ROWS = plain_rows() + too_big_rows() + tunnel_rows() + quic_rows()
 ROWS = [row for row in ALL_ROWS if row.flood]
 HANDED_OVER = ("stray_forwarded", "quic_forwarded")
+GROUP_MACS = (FLOOD.destination_mac, GROUP6_MAC)
 MTU = 1700  # The largest golden packet already has outer headers.
 
 
@@ -115,7 +117,7 @@ def receive_later(link: Link) -> bytes:
     while True:
         frame = link.far.receive()
         assert frame is not None, "no frame came"
-        is_kernels = frame[0] & 1 and frame[:6] != FLOOD.destination_mac  # IGMP, MLD
+        is_kernels = frame[0] & 1 and frame[:6] not in GROUP_MACS  # IGMP, MLD
         if frame[6:12] == OWN_MAC and not is_kernels:
             return frame
 

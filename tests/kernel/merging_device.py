@@ -77,6 +77,12 @@ class MergingDevice:
         """Sends a frame as GRO would have merged it from segments with this much data."""
         return self._exchange(_offload_header(frame, segment_bytes) + with_partial_checksum(frame))
 
+    def send_unsummed(self, frame: bytes) -> list[bytes]:
+        """Sends one segment whose checksum is left to the NIC, as a local guest sends it."""
+        packet = parse(frame)
+        header = HEADER.pack(NEEDS_CSUM, 0, 0, 0, packet.l4, CHECKSUM_AT[packet.protocol])
+        return self._exchange(header + with_partial_checksum(frame))
+
     def send_listed(self, frame: bytes, segment_bytes: int) -> list[bytes]:
         """Sends a merged frame whose checksum field is left as it is, as with `rx-gro-list`."""
         return self._exchange(_offload_header(frame, segment_bytes) + frame)

@@ -16,7 +16,7 @@ from pyxdp_gossip.dataplane.live_tables import live_snapshot
 from pyxdp_gossip.forward.explanation import Explanation
 from tests.golden.formats import FLAVOURS, Flavour, flavoured_world
 from tests.golden.fragmenting import fragmented_rows
-from tests.golden.packets import encapsulated, ethernet, ip, tcp, udp
+from tests.golden.packets import encapsulated, ethernet, ip, signed, udp
 from tests.golden.tunnel import tunnelled
 from tests.golden.world import (
     FLOOD,
@@ -135,7 +135,7 @@ def test_client_fragments_are_fragmented_again_and_stay_in_order(
 
 
 def test_flood_and_each_copy_of_it_is_fragmented(link: Link) -> None:
-    frame = bytes(ethernet() / ip(4, id=9) / tcp(State.ABSENT) / Raw(bytes(1600)))
+    frame = bytes(ethernet() / ip(4, id=9) / signed(State.ABSENT) / Raw(bytes(1600)))
     hosts = [PEER, SMALL_MTU_PEER, VLAN_PEER]
     link.host.namespace.run(link.host.plane.peers.set_flood_copies, hosts)
     try:
@@ -153,7 +153,7 @@ def test_flood_and_each_copy_of_it_is_fragmented(link: Link) -> None:
 
 
 def test_flood_copy_is_fragmented_if_only_its_own_path_is_too_small(link: Link) -> None:
-    frame = bytes(ethernet() / ip(4, id=9) / tcp(State.ABSENT) / Raw(bytes(1450)))
+    frame = bytes(ethernet() / ip(4, id=9) / signed(State.ABSENT) / Raw(bytes(1450)))
     link.host.namespace.run(link.host.plane.peers.set_flood_copies, [SMALL_MTU_PEER])
     try:
         before = link.host.plane.reports.statistics()

@@ -15,7 +15,7 @@ from scapy.packet import Raw
 from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.gossip.sealing import tunnel_cookie
 from pyxdp_gossip.session import packed16
-from tests.golden.packets import ethernet, ip, tcp
+from tests.golden.packets import ethernet, ip, signed, tcp
 from tests.golden.tunnel import HOP_MARK, flooded, tunnelled
 from tests.golden.world import CLIENTS, FLOOD_GROUP, OWN_ADDRESS, OWN_MAC, VIPS, State
 from tests.kernel.dataplane_fixture import DEVICE, HostUnderTest, host_under_test, own_namespaces
@@ -108,8 +108,8 @@ class RoutingHarness:
 
     def stray(self, number: int = HOST, inner_len: int = 100) -> Any:
         """Runs a stray of this host's session through the program, and returns the verdict."""
-        transport = tcp(State.OTHER, sport=CLIENT_PORTS[number])
-        frame = bytes(ethernet() / ip(4) / transport / Raw(bytes(inner_len - 40)))
+        transport = signed(State.OTHER, sport=CLIENT_PORTS[number])
+        frame = bytes(ethernet() / ip(4) / transport / Raw(bytes(inner_len - 60)))
         return self.host.run(frame)
 
     def miss(self) -> Any:

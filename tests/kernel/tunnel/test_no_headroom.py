@@ -11,6 +11,7 @@ import pytest
 from scapy.layers.l2 import Dot1Q
 
 from tests import bpf_builds, c_programs
+from tests.golden.cutting import cut_rows
 from tests.golden.fragmenting import fragmented_rows
 from tests.golden.packets import Golden, ethernet, ip, plain_rows, tcp
 from tests.golden.tunnel import tunnelled
@@ -119,7 +120,7 @@ def test_client_fragments_are_forwarded_without_headroom(gve: Link, tags: tuple[
 
 
 def test_oversized_packets_are_fragmented_without_headroom(gve: Link) -> None:
-    for row in fragmented_rows():
+    for row in (*fragmented_rows(), *cut_rows()):
         assert verdict_counts(send(gve, row.frame)) == {"fragmented": 1}, row.description
         assert tuple(receive_later(gve) for _ in row.outputs) == row.outputs, row.description
 

@@ -124,6 +124,17 @@ def test_first_fragment_has_a_good_checksum_only_if_the_whole_packet_is_intact(
         assert [validator.accepts(frame) for frame in sent] == [frame == intact, True]
 
 
+@pytest.mark.parametrize("size", [1600, 1601])
+def test_pieces_have_good_checksums_only_if_the_whole_segment_is_intact(
+    link: Link, validator: Validator, family: int, size: int
+) -> None:
+    payload = Raw(bytes(at % 251 for at in range(size)))
+    intact = bytes(ethernet() / ip(family) / tcp(State.OTHER) / payload)
+    for frame in (intact, *(damaged(intact, at) for at in (-size - 5, -size, -1))):
+        sent = through_the_loop(link, frame, "fragmented", 2)
+        assert [validator.accepts(piece) for piece in sent] == [frame == intact] * 2
+
+
 @pytest.mark.parametrize("check", [b"\0\0", b"\x12\x34"], ids=["none", "wrong"])
 def test_owner_leaves_the_checksums_to_its_stack(host: HostUnderTest, check: bytes) -> None:
     """Earlier releases send no checksum over IPv4."""

@@ -12,9 +12,10 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 from scapy.packet import Raw
 
-from tests.golden.packets import encapsulated, ethernet, ip, tcp, udp
+from tests.golden.cutting import DATA, pieces_of
+from tests.golden.packets import encapsulated, ethernet, ip, signed, tcp, udp
 from tests.golden.tunnel import tunnelled
-from tests.golden.world import CLIENTS, PORT, VIPS, State
+from tests.golden.world import CLIENTS, PORT, ROUTES, SMALL_MTU_PEER, VIPS, State
 from tests.kernel.cases import full
 from tests.kernel.jumbo_link import MTU, ROUTE, WAIT_TIMEOUT_S, WITH_LOOP, JumboLink, jumbo_link
 from tests.kernel.live_connection import FAMILIES
@@ -89,7 +90,7 @@ def test_jumbo_frame_that_is_too_big_causes_an_icmp_error(
     """A multi-buffer frame is never shrunk, so padding follows the ICMP error."""
     before = link.count("too_big_answered")
     packet = ip(family, **({"flags": "DF"} if family == 4 else {}))
-    frame = bytes(ethernet() / packet / tcp(State.SMALL_PATH) / Raw(bytes(size)))
+    frame = bytes(ethernet() / packet / signed(State.SMALL_PATH) / Raw(bytes(size)))
     link.far.send(frame)
     answer = link.receive(ICMP[family])
     wait_for(lambda: link.count("too_big_answered") == before + 1, "it to be counted")
@@ -105,6 +106,18 @@ def test_jumbo_frame_that_is_too_big_causes_an_icmp_error(
         else icmp_error[IPv6].dst == str(CLIENTS[6])
     )
     assert checksum_is_right(answer, family)
+
+
+@pytest.mark.parametrize(("size", "count"), [(2000, 2), (3450, 3), (3700, 3), (3850, 3), (8001, 6)])
+def test_jumbo_segment_that_is_too_big_is_cut(
+    link: JumboLink, family: int, size: int, count: int
+) -> None:
+    """The tc program cuts a multi-buffer frame, also if the host has a loop."""
+    before, headers = link.count("fragmented"), ip(family) / tcp(State.SMALL_PATH, "PA")
+    link.far.send(bytes(ethernet() / headers / Raw(DATA[:size])))
+    for piece in pieces_of(headers, DATA[:size], count):
+        assert link.receive_tunnelled() == encapsulated(piece, ROUTES[SMALL_MTU_PEER])
+    wait_for(lambda: link.count("fragmented") == before + 1, "it to be counted")
 
 
 def checksum_is_right(frame: bytes, family: int) -> bool:

@@ -6,6 +6,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import product
 from typing import Any, Final
 
 import pytest
@@ -15,16 +16,18 @@ from scapy.packet import Raw
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.dataplane.programs import tc
+from tests.golden.cutting import pieces_of
 from tests.golden.formats import FLOOD_MARK, RELAY_MARK, encapsulated
 from tests.golden.formats_world import flavoured_world
-from tests.golden.packets import OVERHEAD, TAGS, ethernet, patched
-from tests.golden.too_big import df, too_big_error
+from tests.golden.packets import OVERHEAD, TAGS, ethernet, patched, signed, tcp
+from tests.golden.too_big import destination_options, df, too_big_error
 from tests.golden.world import (
     FLOOD,
     PEER,
     PORT,
     ROUTES,
     SCANT_MTU,
+    SCANT_MTU_PEER,
     SMALL_MTU_PEER,
     VLAN_PEER,
     State,
@@ -33,8 +36,9 @@ from tests.golden.world import (
 from tests.kernel.cases import FORMATS
 from tests.kernel.dataplane_fixture import DEVICE
 from tests.kernel.merging_device import MergingDevice, merging_device, with_partial_checksum
-from tests.model.data_path import Route
+from tests.model.data_path import Route, run
 from tests.model.formats import GUE_IPV4, Flavour
+from tests.model.parser import parse
 from tests.unit.forward.tunnel_formats import name_of
 
 DATA: Final = random.Random(98).randbytes(65_000)
@@ -126,8 +130,63 @@ def test_full_sized_segments_are_cut_smaller_for_a_path_of_1500(
     assert sent == in_tunnel(parts, ROUTES[SMALL_MTU_PEER])
 
 
-def test_segments_above_the_path_mtu_are_dropped(tap: MergingDevice) -> None:
-    assert tap.send_merged(packet(4, State.SCANT_PATH, DATA[:5000]), MSS) == []
+def cut_for_scant_path(
+    family: int, data: bytes, flavour: Flavour = GUE_IPV4, tags: tuple[Any, ...] = ()
+) -> tuple[bytes, list[bytes]]:
+    """Returns a client's frame, and its pieces in the tunnel."""
+    headers = df(family) / tcp(State.SCANT_PATH, "FPA", options=[("Timestamp", (1, 2))])
+    headers.seq = FIRST_SEQ
+    count = -(-len(data) // (SCANT_MTU - flavour.overhead - len(headers)))
+    pieces = pieces_of(headers, data, count)
+    sent = [encapsulated(flavour, piece, ROUTES[SCANT_MTU_PEER]) for piece in pieces]
+    return bytes(ethernet(*tags) / headers / Raw(data)), sent
+
+
+@pytest.mark.parametrize("flavour", FORMATS, ids=name_of)
+def test_merged_segments_above_the_path_mtu_are_cut_anew(flavour: Flavour) -> None:
+    with merging_device(flavoured_world(flavour)) as tap:
+        for family, length in product((4, 6), (MSS + 1, 5001, len(DATA))):
+            for tags in ((), *TAGS.values()) if length < len(DATA) else [()]:
+                frame, pieces = cut_for_scant_path(family, DATA[:length], flavour, tags)
+                assert tap.send_merged(frame, MSS) == pieces, (family, length, tags)
+                assert tap.risen == {"fragmented": 1}
+
+
+def test_merged_segments_with_long_headers_are_cut(tap: MergingDevice) -> None:
+    for header in (df(4, options=b"\x01" * 40), df(6) / destination_options(64)):
+        headers = header / tcp(State.SCANT_PATH)
+        pieces = pieces_of(headers, DATA[:5000], 5)
+        sent = tap.send_merged(bytes(ethernet() / headers / Raw(DATA[:5000])), MSS)
+        assert sent == [encapsulated(GUE_IPV4, piece, ROUTES[SCANT_MTU_PEER]) for piece in pieces]
+
+
+def test_merged_segments_with_a_stale_checksum_are_cut(tap: MergingDevice, family: int) -> None:
+    frame, pieces = cut_for_scant_path(family, DATA[:5000])
+    assert tap.send(patched(frame, parse(frame).l4 + 16, b"\x12\x34"), MSS) == pieces
+
+
+@pytest.mark.parametrize("length", [MSS, MSS + 1])
+def test_pieces_of_a_segment_with_a_partial_checksum_get_whole_ones(
+    tap: MergingDevice, family: int, length: int
+) -> None:
+    frame, pieces = cut_for_scant_path(family, DATA[:length])
+    assert tap.send_unsummed(frame) == pieces
+    assert tap.risen == {"fragmented": 1}
+
+
+def test_pieces_of_a_segment_that_only_looks_merged_keep_its_bad_checksum(
+    tap: MergingDevice, family: int
+) -> None:
+    frame, pieces = cut_for_scant_path(family, DATA[:MSS])
+    bad, world = with_partial_checksum(frame), replace(golden_world(), sent=[])
+    assert run(world, bad)[0] == "fragmented"
+    assert tap.send(bad) == world.sent != pieces
+    assert tap.risen == {"fragmented": 1}
+
+
+def test_signed_segments_above_the_path_mtu_are_dropped(tap: MergingDevice) -> None:
+    frame = bytes(ethernet() / df(4) / signed(State.SCANT_PATH) / Raw(DATA[:5000]))
+    assert tap.send_merged(frame, MSS) == []
     assert tap.risen == {"too_big": 1}
 
 
@@ -142,10 +201,11 @@ def test_segment_that_only_looks_merged_keeps_its_bad_checksum(
     assert tap.risen == {"stray_forwarded": 1}
 
 
-def test_oversized_segment_that_only_looks_merged_gets_an_icmp_error(
+def test_signed_segment_that_only_looks_merged_gets_an_icmp_error(
     tap: MergingDevice, family: int
 ) -> None:
-    frame = with_partial_checksum(packet(family, State.SCANT_PATH, DATA[:MSS]))
+    layers = ethernet() / df(family) / signed(State.SCANT_PATH) / Raw(DATA[:MSS])
+    frame = with_partial_checksum(bytes(layers))
     mtu = SCANT_MTU - OVERHEAD if family == 4 else 1280
     assert tap.send(frame) == [too_big_error(family, frame, mtu)]
     assert tap.risen == {"too_big_answered": 1}
