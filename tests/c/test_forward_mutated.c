@@ -150,6 +150,8 @@ static void assert_cut(struct xg_forwarder *f, struct xg_frame *frame)
 		uint8_t *block = malloc(XG_TEMPLATE_BYTES + MTU);
 		struct xg_frame fragment = { .data = block + XG_TEMPLATE_BYTES,
 					  .headroom = XG_TEMPLATE_BYTES, .len = MTU };
+		struct xg_packet piece = { .l3_offset = 0 };
+		const uint8_t *inner;
 
 		if (frame->state.template_index == BAD_LENGTH) {	/* An unknown layout. */
 			assert(xg_forward_fragment(f, frame, &fragment) == -ENOENT);
@@ -159,8 +161,13 @@ static void assert_cut(struct xg_forwarder *f, struct xg_frame *frame)
 		}
 		assert(xg_forward_fragment(f, frame, &fragment) == 0);
 		assert(fragment.data >= block && fragment.len <= MTU + XG_ETH_LEN + XG_VLAN_LEN);
-		payload += fragment.len -
-			   (fragment.data[12] == 0x81 ? GUE_IPV4_VLAN_LEN : GUE_IPV4_LEN);
+		inner = fragment.data +
+			(fragment.data[12] == 0x81 ? GUE_IPV4_VLAN_LEN : GUE_IPV4_LEN);
+		payload += (uint32_t)(fragment.data + fragment.len - inner);
+		/* A piece of a cut segment is a whole packet, and repeats the TCP header too. */
+		if (xg_parse_either(inner, fragment.data + fragment.len, &piece) == XG_PARSE_OK &&
+		    !piece.fragment)
+			header = each = piece.l4_offset + (inner[piece.l4_offset + 12] >> 4) * 4u;
 		free(block);
 	}
 	assert(payload == total - header + count * each);
