@@ -119,8 +119,8 @@ static __always_inline int write_cuts(struct __sk_buff *skb, struct packet_buffe
 }
 
 /* Sends an untagged segment in pieces, with the mark of this CPU's merged_frame, and returns the
- * verdict. `is_offloaded` means that the kernel has merged the packet, or that its checksum is still
- * to be computed. */
+ * verdict. `is_offloaded` means that the kernel has merged the packet, or that its checksum is
+ * still to be computed. */
 __noinline enum xg_verdict send_cut(struct __sk_buff *skb, const struct xg_packet *packet,
 				    const struct xg_template *tmpl, int is_offloaded)
 {

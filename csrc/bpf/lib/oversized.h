@@ -2,11 +2,11 @@
 /*
  * Has a packet that exceeds its path MTU sent in pieces, or else replies with an ICMP error.
  *
- * Many clients never get such an error, or ignore it. But an XDP program cannot split one frame into
- * two, so the AF_XDP loop cuts or fragments the packet. If no loop can, it is passed to the tc
+ * Many clients never get such an error, or ignore it. But an XDP program cannot split one frame
+ * into two, so the AF_XDP loop cuts or fragments the packet. If no loop can, it is passed to the tc
  * ingress program (cut_segments.h, splitting.h). A note replaces its Ethernet header, so that
- * neither GRO nor the stack takes it. The note has a secret, because frames from the wire reach that
- * program too. While notes do not reach it, the clients get the ICMP error (filter_watch.h).
+ * neither GRO nor the stack takes it. The note has a secret, because frames from the wire reach
+ * that program too. While notes do not reach it, the clients get the ICMP error (filter_watch.h).
  */
 #ifndef XG_BPF_OVERSIZED_H
 #define XG_BPF_OVERSIZED_H
