@@ -50,14 +50,14 @@ def test_syn_flood_leaves_room_for_real_connections(make_box):
         assert list(backends_of(clients).values()) == [2] * 5
 
 
-def test_director_without_room_for_the_tunnel_fragments_or_sends_icmp(make_box):
-    with Director(make_box(hosts=2, mtu=1500)) as director:
+def test_director_without_room_for_the_tunnel_cuts_segments_with_and_without_df(make_box):
+    with Director(make_box(hosts=2, mtu=1500, icmp_errors=True)) as director:
         space = director.box.client_namespace(1)
         for is_off in (1, 0):
             director.box.run_in(space, ["sysctl", f"net.ipv4.ip_no_pmtu_disc={is_off}"])
             ((client, host),) = director.connect(1).items()
             assert host == 2
-            assert client.sock.getsockopt(socket.SOL_IP, IP_MTU) == (1500 if is_off else 1450)
+            assert client.sock.getsockopt(socket.SOL_IP, IP_MTU) == 1500
 
 
 def test_restarted_director_keeps_the_connections_of_a_drained_backend(make_box):
