@@ -411,6 +411,7 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("pyxdp-gossip status", Operator.status),
     ("roll_out() ", RECIPES),
     ("pyxdp-gossip reload", Operator.another_vip),
+    ("pyxdp-gossip doctor", "tests/kernel/cli/test_init.py"),
     ("systemctl disable --now pyxdp-gossip", Operator.disable),
     ("pyxdp-gossip detach", Operator.detach),
     ("pyxdp-gossip leave", Operator.leave),
@@ -420,8 +421,8 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("pyxdp-gossip top", Operator.top),
     ("pyxdp-gossip export", Operator.export),
     ("systemctl restart", "tests/box/agents/test_restart_at_once.py"),
-    ("kill -9", Operator.signals),
     ("systemctl stop", "tests/servers/steps.py"),
+    ("pyxdp-gossip detach", Operator.signals),
 )
 """The start of each piece of code, in order, with the method or other test file that runs it."""
 

@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pytest
-from scapy.layers.inet import ICMP, IP, TCP
+from scapy.layers.inet import IP, TCP
 from scapy.layers.l2 import Ether
 
 from tests.kernel.example_programs import EXAMPLES, QUEUES, near_end
@@ -68,7 +68,7 @@ def test_readme_forwarder_serves_each_queue_within_an_mtu_of_1500(netns, release
                 outer = Ether(next(replies))
                 assert (outer.dst, outer[IP].len) == ("02:00:00:00:00:07", 1500)
             near.send(bytes(segment / bytes(1460)))
-            assert Ether(next(replies))[ICMP].nexthopmtu == 1456
+            assert [Ether(next(replies))[IP].len for _ in range(2)] == [44 + 40 + 730] * 2
         finally:
             run.kill()
 
