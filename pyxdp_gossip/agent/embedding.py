@@ -43,17 +43,17 @@ def log_end(log: Logger, reason: str) -> None:
     log.error("ended", text=text, reason=reason)
 
 
-def stays_attached(agent: Agent, *, is_ctrl_c: bool) -> bool:
+def decide_stop(agent: Agent, *, is_ctrl_c: bool) -> bool:
     """Returns whether the programs outlive a Node, if its program has not decided that.
 
-    The program's UDP servers end with it. By default, the node therefore leaves the POP if the
-    other hosts would otherwise keep forwarding their clients to it, where they get no reply.
+    Without `[host] on_stop`, the program may not return, so no peer is left to await a restart.
     """
-    on_stop = agent.config.host.on_stop
-    stays = stopping.stays_attached(on_stop, agent.members().values(), is_ctrl_c=is_ctrl_c)
+    on_stop, peers = agent.config.host.on_stop, agent.members().values()
+    has_unreturnable = agent.sessions.has_unreturnable
+    stays = stopping.stays_attached(on_stop, peers, has_unreturnable, is_ctrl_c=is_ctrl_c)
     if stays and not on_stop:
         with suppress(HostError, OSError):  # The program may have dropped its privileges.
-            return not agent.sessions.has_unreturnable()
+            agent.report_withdrawal()
     return stays
 
 

@@ -10,24 +10,42 @@ from __future__ import annotations
 
 import signal
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 from pyxdp_gossip.api.members import MemberState
+from pyxdp_gossip.errors import GossipError
 from pyxdp_gossip.log.adapter import Logger
 
 DETACH: Final = "pyxdp-gossip detach --config"
 
 
-def stays_attached(on_stop: str | None, peers: Iterable[MemberState], *, is_ctrl_c: bool) -> bool:
+def stays_attached(
+    on_stop: str | None,
+    peers: Iterable[MemberState],
+    has_unreturnable: Callable[[], bool],
+    *,
+    is_ctrl_c: bool,
+) -> bool:
     """Returns whether the programs stay attached.
 
     A dead peer counts as another host. It may only be cut off, and then forwards strays to this
     host again once the outage has ended.
+
+    Args:
+        has_unreturnable: returns whether this host has UDP sessions that only an agent can end.
+            Their server may end with the agent, so the host leaves. The other hosts would
+            otherwise keep forwarding its clients, which would get no reply.
     """
     if on_stop:
         return on_stop == "stay"
-    return not is_ctrl_c and any(state is not MemberState.LEFT for state in peers)
+    if is_ctrl_c or all(state is MemberState.LEFT for state in peers):
+        return False
+    # The agent may have failed, or a Node's program may have dropped its privileges.
+    with suppress(GossipError, RuntimeError, OSError):
+        return not has_unreturnable()
+    return True
 
 
 def is_ending_by_ctrl_c() -> bool:

@@ -11,7 +11,7 @@ from signal import SIGHUP, SIGINT, SIGTERM, Signals
 
 import pytest
 
-from pyxdp_gossip import MemberState
+from pyxdp_gossip import MemberState, RemoteNode
 from pyxdp_gossip.control.client import send_request
 from tests.kernel import nodes
 from tests.kernel.agent_host import EVERYTHING, WAIT_TIMEOUT_S, AgentHost
@@ -33,6 +33,9 @@ def end():
     while not node.members():
         time.sleep(0.01)
     exec(sys.argv[2])
+def wait_for_stop():
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    signal.pause()
 async def serve():
     async with node:
         end()
@@ -173,6 +176,40 @@ def test_node_stays_attached_unless_ctrl_c_ends_it(
     assert host.attached() == (EVERYTHING if stays else []), log
     assert "attached" in log
     assert ("pyxdp-gossip detach" in log) == stays
+
+
+@pytest.mark.parametrize("is_node", [True, False])
+def test_default_stop_lets_no_peer_await_a_restart(hosts: Pair, is_node: bool) -> None:
+    """A peer that has withdrawn in favour of this host would otherwise return only after 15 s."""
+    host = hosts[0]
+    nodes.configure(host, on_stop=None)
+    with running(hosts[1]) as peer:
+        words = ["-c", PROGRAM + FORMS["with"], host.config, "wait_for_stop()"]
+        if not is_node:  # This agent has no ready file.
+            words = ["-m", "pyxdp_gossip", "run", "--config", host.config]
+        host.processes.append(
+            agent := host.namespace.run(subprocess.Popen, [sys.executable, *words])
+        )
+
+        def last_report():
+            return peer._runner.call(lambda agent: agent.core.members()[0].serving)
+
+        wait_for_state(peer, 1, MemberState.ALIVE)
+        assert not wait_for(last_report, "the first report").is_draining
+        agent.terminate()
+        wait_for_state(peer, 1, MemberState.SILENT)
+        assert last_report().is_draining
+
+
+def test_sigterm_leaves_if_the_programs_cannot_notice_the_servers_exit(hosts: Pair) -> None:
+    nodes.configure(hosts[0], on_stop=None)
+    with running(hosts[1]) as peer:
+        agent = start_beside(hosts[0], "alive")
+        with RemoteNode(hosts[0].config) as remote:
+            remote.claim(QUIC4)
+            wait_for(lambda: peer.owner(QUIC4) == 1, "the claim")
+            agent.terminate()
+            wait_for_state(peer, 1, MemberState.LEFT)
 
 
 @pytest.mark.parametrize(("on_stop", "stays"), [(None, False), ("stay", True)])
