@@ -183,6 +183,16 @@ def test_segment_that_cannot_be_cut_gets_icmp_errors_and_no_reset(make_box, fami
             assert receive(connection.socket, 32) == hashlib.sha256(data).digest()
 
 
+def test_status_warns_if_the_tc_program_cannot_be_attached(make_box) -> None:
+    box = make_box(hosts=2, proxy="none", multicast=False)
+    same_priority = EARLIER_FILTER.replace("prio 1 ", "prio 7 protocol ip ")
+    box.shell(OTHER, f"tc qdisc add dev eth0 clsact; {same_priority}")
+    with other_agents(has_tcx=False):
+        box.start_agents(settings=init_settings())
+    checks = {host: [one["check"] for one in box.status(host)["warnings"]] for host in box.host_ids}
+    assert [host for host in checks if "tc ingress" in checks[host]] == [OTHER]
+
+
 @pytest.mark.full
 def test_lower_mss_avoids_the_cut(make_pop: Callable[..., RunningPop], family: int) -> None:
     pop = make_pop(plane="xsk", mss="auto")
