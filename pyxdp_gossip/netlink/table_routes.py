@@ -131,10 +131,10 @@ def loopback_prefixes() -> list[Prefix]:
 
 
 def route_sources() -> set[Address]:
-    """Returns the `src` of each route, in any table, by which this host reaches other hosts.
+    """Returns the `src` of each route in the main table by which this host reaches other hosts.
 
-    The kernel's own routes do not count, because it makes each address, also a VIP, the source of
-    the routes that it adds for that address. The dump is streamed: it may be a full BGP table.
+    Other tables do not count, because source routing gives a VIP its own. Nor do the kernel's own
+    routes, which name each address, also a VIP. The dump is streamed: it may be a full BGP table.
 
     Raises:
         HostError: The kernel rejected the query.
@@ -144,8 +144,9 @@ def route_sources() -> set[Address]:
         # An interrupted dump is complete except for routes that changed meanwhile.
         with NetlinkSocket(NETLINK_ROUTE) as netlink, suppress(InterruptedDumpError):
             for _, message in netlink.dump(table_request(socket.AF_UNSPEC, RT_TABLE_UNSPEC)):
-                (family, _, _, _, _, protocol, _, kind, flags), values = read(message, ROUTE)
+                (family, _, _, _, table, protocol, _, kind, flags), values = read(message, ROUTE)
                 is_added = protocol != RTPROT_KERNEL and not flags & RTM_F_CLONED
+                is_added &= table == RT_TABLE_MAIN
                 leaves = kind == RTN_UNICAST and number(values.get(RTA_OIF)) != LOOPBACK_IFINDEX
                 if family in ALL_ADDRESSES and is_added and leaves and RTA_PREFSRC in values:
                     sources.add(values[RTA_PREFSRC])

@@ -93,10 +93,11 @@ def test_init_leaves_out_and_names_the_sources_of_routes(lone_agent: AgentHost) 
     for address in own | vips:
         space.ip(f"addr replace {address} dev lo nodad")
     space.ip("route add default via 10.8.0.1 src 198.51.100.0")
-    space.ip("route add 10.9.0.0/16 via 10.8.0.1 src 10.255.0.1 table 1000")
+    space.ip("route add 10.9.0.0/16 via 10.8.0.1 src 10.255.0.1")
     space.ip(f"route add 2001:db8:9::/48 dev {DEVICE} src 2001:db8:f::1")
     # These routes name a VIP without making it the host's own.
     space.ip(f"addr add 198.51.100.1/24 dev {DEVICE}")
+    space.ip("route add default via 10.8.0.1 src 198.51.100.1 table 1000")
     space.ip("route add blackhole 198.51.100.1 table 7946 proto 88")
     space.ip("route add 198.51.100.1 dev lo src 198.51.100.1 table 100")
     with space.run(
