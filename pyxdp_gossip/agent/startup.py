@@ -121,6 +121,7 @@ def make_core(
         site=config.gossip.site,
         keys=config.gossip.keys,
         cipher=config.gossip.cipher,
+        group=config.gossip.group,
     )
     plane.owners.activate(config.host.id)
     address, port = plane.settings.address, config.dataplane.tunnel_port

@@ -14,16 +14,18 @@ greetings in its socket, and its multicast resumes together with its replies.
 
 A copy has the same bytes as the multicast datagram, so the replay window drops whichever is second.
 
-Greetings also find hosts. Members that are dead or have left are greeted until they are forgotten,
-and a host that has rebooted then challenges the sender like any unknown host. The configured seed
-hosts are sent a HELLO for as long as no member has their address.
+Greetings also find hosts. Dead members are greeted until they are forgotten, and a host that has
+rebooted then challenges the sender like any unknown host. Members that have left are not greeted.
+The configured seed hosts are greeted with a HELLO unless they are greeted as members.
+
+A greeted host may belong to another POP, so `Envelope` names the sender's group in each greeting.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from pyxdp_gossip.gossip.events import FallbackChanged, SeedsChanged
+from pyxdp_gossip.gossip.events import FallbackChanged, MemberState, SeedsChanged
 from pyxdp_gossip.gossip.membership.heartbeats import Heartbeats
 from pyxdp_gossip.gossip.membership.hello import HelloSender
 from pyxdp_gossip.gossip.membership.join import Join
@@ -97,12 +99,15 @@ class Greeter:
         if self._seeds_at is None or now < self._seeds_at:
             return
         self._seeds_at = self.next_greeting(self._seeds_since, now)
-        unknown = [str(seed) for seed in self._seeds if not self._members.at_address(seed)]
+        unknown = [str(seed) for seed in self._seeds if not self._is_member(seed)]
         unknown = [seed for seed in unknown if not self._context.multicast.is_recent(seed, now)]
         if unknown:
             request = self._hellos.next_request()
             for seed in unknown:
-                self._hellos.send_request((seed, self._context.port), request, now, pull=False)
+                self._hellos.greet((seed, self._context.port), request, now)
+
+    def _is_member(self, seed: Address) -> bool:
+        return any(each.state is not MemberState.LEFT for each in self._members.at_address(seed))
 
 
 class UnicastFallback:
@@ -180,6 +185,8 @@ class UnicastFallback:
         before, self._gaps, self._beat = self._gaps, {}, b""
         oldest = now
         for member in self._members:
+            if member.state is MemberState.LEFT:
+                continue
             gap = before.get(member.host)
             last = received_at.get((member.endpoint or self._endpoint(member))[0], -1)
             if gap is None or last >= gap.since:

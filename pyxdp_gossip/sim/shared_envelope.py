@@ -9,8 +9,9 @@ from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.errors import PeerError
 from pyxdp_gossip.gossip.sealing import Aead, Envelope, Opener
 from pyxdp_gossip.gossip.wire.codec import decode_payload
-from pyxdp_gossip.gossip.wire.header import VERSION, Header, decode_header
+from pyxdp_gossip.gossip.wire.header import VERSION, DatagramType, Header, decode_header
 from pyxdp_gossip.gossip.wire.messages import Message
+from pyxdp_gossip.session import Address
 
 DatagramId = tuple[int, int, int]  # A datagram is identified by its sender, salt and counter.
 # The number of decrypted datagrams that are cached, which is enough for all datagrams in flight. If
@@ -57,8 +58,9 @@ class SharedEnvelope(Envelope):
         keys: Sequence[Key],
         cache: DatagramCache,
         accepted_twice: Callable[[Header], None],
+        group: Address | None = None,
     ) -> None:
-        super().__init__(host, incarnation, salt, keys=keys)
+        super().__init__(host, incarnation, salt, keys=keys, group=group)
         self._cache = cache
         self._accepted_twice = accepted_twice
         self._accepted: set[DatagramId] = set()
@@ -66,6 +68,10 @@ class SharedEnvelope(Envelope):
     def read(self, data: bytes) -> tuple[Header, list[Message]]:
         known = self._cache.get(data)
         header = decode_header(data) if known is None else known[0]
+        if header.type is DatagramType.GREETING:  # It has only one receiver.
+            header, messages = super().read(data)
+            self._record_accepted((header.sender, header.salt, header.counter), header)
+            return header, messages
         if header.key_id not in self._secrets:
             raise PeerError("unknown_key")
         if header.version != VERSION:

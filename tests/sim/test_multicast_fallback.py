@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 from collections import Counter
+from ipaddress import IPv4Address
 
 import pytest
 
-from pyxdp_gossip.gossip.events import MemberChanged, MemberState, VmRolledBack
+from pyxdp_gossip.config.key_file import Key
+from pyxdp_gossip.gossip.events import DatagramRefused, MemberChanged, MemberState, VmRolledBack
 from pyxdp_gossip.gossip.fallback import GREETINGS_PER_S, LEASE_NS
 from pyxdp_gossip.sim.host import Host, host_at
 from pyxdp_gossip.sim.network import MS
@@ -27,6 +29,8 @@ SIZES = [
     pytest.param(200, marks=[pytest.mark.full, pytest.mark.timeout(1800)]),
 ]
 ABSENT = 99  # No host has this id.
+OTHER_GROUP = IPv4Address("239.192.8.1")
+OTHER_KEYS = (Key(2, bytes(range(32))),)
 
 
 class Watch:
@@ -44,7 +48,7 @@ class Watch:
 
         def record(host, core, event) -> None:
             is_failure = isinstance(event, MemberChanged) and event.state is not MemberState.ALIVE
-            if is_failure or isinstance(event, VmRolledBack):
+            if is_failure or isinstance(event, VmRolledBack | DatagramRefused):
                 self.alarms.append(event)
             on_event(host, core, event)
 
@@ -64,8 +68,8 @@ def all_pairs(pop: Simulation) -> set[tuple[int, int]]:
     return {(one, other) for one in pop.hosts for other in pop.hosts if one != other}
 
 
-def pop_without_multicast(count: int) -> Simulation:
-    pop = formed_pop(count)
+def pop_without_multicast(count: int, **options) -> Simulation:
+    pop = formed_pop(count, **options)
     pop.network.without_multicast = set(pop.hosts)
     run(pop, 2000)
     assert copies(pop) == all_pairs(pop)
@@ -189,11 +193,11 @@ def test_absent_seed_host_does_not_delay_the_join() -> None:
     assert joined_at([ABSENT]) == joined_at([])
 
 
-@pytest.mark.parametrize("has_left", [False, True], ids=["dead", "left"])
-def test_rebooted_host_is_found_before_it_considers_itself_alone(has_left: bool) -> None:
-    pop = pop_without_multicast(4)
+@pytest.mark.parametrize("seed", [None, 1, 3], ids=["dead", "left", "seed left"])
+def test_rebooted_host_is_found_before_it_considers_itself_alone(seed: int | None) -> None:
+    pop = pop_without_multicast(4, seeds=[seed] if seed else [])
     victim = pop.hosts[3]
-    if has_left:
+    if seed:
         pop.leave(victim)
     victim.crash()
     run(pop, 120_000)
@@ -243,3 +247,67 @@ def test_host_without_a_group_requests_copies_from_hosts_with_one() -> None:
     watch = Watch(pop)
     run(pop, 2 * LEASE_NS // MS)
     assert (wrong_views(pop), watch.alarms) == ({}, [])
+
+
+def running_peers(host: Host) -> set[int]:
+    return {member.host for member in host.core._parts.members if member.agent_is_running}
+
+
+def test_member_that_has_left_is_not_greeted() -> None:
+    pop = formed_pop(3)
+    pop.leave(pop.hosts[3])
+    watch = Watch(pop)
+    run(pop, 5000)
+    assert not watch.unicast_to
+
+
+@pytest.mark.parametrize("end", ["leave", "crash", "restart"])
+@pytest.mark.parametrize("seeds", [[], [1, 3]], ids=["no seeds", "seeds"])
+def test_own_group_separates_hosts_from_their_former_pop(end: str, seeds: list[int]) -> None:
+    pop = formed_pop(4, seeds=seeds)
+    for host in (pop.hosts[3], pop.hosts[4]):
+        {"leave": pop.leave, "crash": Host.crash, "restart": Host.kill_agent}[end](host)
+        run(pop, 100)
+        host.group = OTHER_GROUP
+        pop.start_agent(host)
+    run(pop, 10_000)
+    assert [running_peers(host) for host in pop.hosts.values()] == [{2}, {1}, {4}, {3}]
+
+
+def test_seed_host_of_another_group_ignores_the_hello() -> None:
+    pop = cold_pop(2, seeds=[1])
+    new = pop.hosts[3] = Host(3, size=pop.hosts[1].size, group=OTHER_GROUP)
+    pop.start_agent(new)
+    run(pop, 3000)
+    assert pop.hosts[1].core.counters.foreign_greeting > 0
+    assert (new.core.counters.datagrams_in, new.core.joined) == (0, True)
+    assert [member.host for member in pop.hosts[1].core.members()] == [2]
+
+
+@pytest.mark.parametrize("case", ["same group", "own group", "no multicast"])
+def test_other_key_is_reported_only_for_multicast(case: str) -> None:
+    pop = formed_pop(3, seeds=[1, 3])
+    moved = pop.hosts[3]
+    moved.crash()
+    run(pop, 10_000)
+    if case == "own group":
+        moved.group = OTHER_GROUP
+    elif case == "no multicast":
+        pop.network.without_multicast = set(pop.hosts)
+    pop.keys, watch = OTHER_KEYS, Watch(pop)
+    pop.start_agent(moved)
+    run(pop, 3000)
+    assert moved.core.counters.foreign_greeting > 0 or case == "same group"
+    assert (moved.core.joined, moved.core.members()) == (True, [])
+    sources = {host_at(e.address[0]) for e in watch.alarms if isinstance(e, DatagramRefused)}
+    assert (3 in sources, bool(sources - {3})) == (case == "same group",) * 2
+
+
+def test_host_without_a_group_accepts_the_greeting_of_a_host_with_one() -> None:
+    pop = cold_pop(1, has_group=False)
+    pop.seed_hosts, pop.seeds_beside_group = None, [1]
+    pop.network.without_multicast = {1, 2}
+    new = pop.hosts[2] = Host(2, size=pop.hosts[1].size)
+    pop.start_agent(new)
+    run(pop, 500)
+    assert (running_peers(pop.hosts[1]), running_peers(new)) == ({2}, {1})

@@ -190,6 +190,7 @@ def _query_peers(config: Config, own: Address, members: tuple[Address, ...]) -> 
         site=gossip.site,
         keys=gossip.keys,
         cipher=gossip.cipher,
+        group=gossip.group,
     )
     hello = Hello(random.getrandbits(32), pull=False)
     heartbeat = Heartbeat(HostState.JOINING, config.dataplane.tunnel_port, 0, own)
@@ -198,12 +199,17 @@ def _query_peers(config: Config, own: Address, members: tuple[Address, ...]) -> 
     with ExitStack() as stack:
         opened = GossipSocket(config.host.interface, own, gossip.group, gossip.port)
         socket = stack.enter_context(opened)
-        socket.set_destinations(members)
+        # With a group, the members are greeted, so that those of another POP ignore the probe.
+        greeted = set(members) - {own} if gossip.group else set()
+        socket.set_destinations(() if greeted else members)
         deadline = time.monotonic() + TIMEOUT_S
         next_at = 0.0
         while (now := time.monotonic()) < deadline:
             if now >= next_at:
                 socket.send(None, envelope.seal(DatagramType.MEMBERSHIP, payload))
+                for member in greeted:
+                    greeting = envelope.seal(DatagramType.GREETING, payload)
+                    socket.send((str(member), gossip.port), greeting)
                 next_at = now + RETRANSMIT_INTERVAL_S
             if not select.select(socket.filenos, (), (), min(next_at, deadline) - now)[0]:
                 continue

@@ -44,6 +44,12 @@ class HelloSender:
         self._member_requests.append(request)
         self._send(destination, Hello(request, pull, members=True), now)
 
+    def greet(self, endpoint: Endpoint, request: int, now: int) -> None:
+        """Requests the member list from a host that may belong to another POP."""
+        self._member_requests.append(request)
+        hello = Hello(request, pull=False, members=True)
+        self._outbox.put(endpoint, DatagramType.GREETING, self._heartbeats.flush(now), hello)
+
     def _send(self, destination: Destination, hello: Hello, now: int) -> None:
         beat = self._heartbeats.flush(now)
         self._outbox.put(destination, DatagramType.MEMBERSHIP, beat, hello)

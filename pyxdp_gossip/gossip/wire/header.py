@@ -23,6 +23,7 @@ class DatagramType(IntEnum):
 
     A GREETING has its own type so that an agent that cannot reply refuses it. That agent would
     otherwise take the sender for alive after each greeting, and suspect it again before the next.
+    Its payload begins with the sender's multicast group, because unicast also reaches other POPs.
     """
 
     LOG = 1

@@ -78,12 +78,12 @@ def another_key(here: AgentHost, _there: AgentHost) -> None:
     (here.folder / "gossip.key").write_text(f"7 {'B' * 43}=\n")
 
 
-def block_gossip(host: AgentHost, hook: str) -> None:
+def block_gossip(host: AgentHost, hook: str, match: str = "") -> None:
     """Drops a host's gossip in the netfilter hook `hook` (input or output)."""
     for words in (
         "add table inet closed",
         f"add chain inet closed gossip {{ type filter hook {hook} priority 0 ; }}",
-        "add rule inet closed gossip udp dport 7946 drop",
+        f"add rule inet closed gossip {match} udp dport 7946 drop",
     ):
         host.namespace.exec(f"nft {words}")
 
@@ -128,3 +128,15 @@ def test_doctor_suggests_what_to_check_if_no_host_replies(hosts: nodes.Pair) -> 
     assert "no other host answered" in line
     assert "port 7946" in line
     assert "multicast (239.192.7.1)" in line
+
+
+@pytest.mark.parametrize(("group", "replies"), [("239.192.7.1", 1), ("239.192.8.1", 0)])
+def test_listed_host_replies_by_unicast_only_within_its_group(
+    hosts: nodes.Pair, group: str, replies: int
+) -> None:
+    here, there = hosts
+    here.tables["gossip"] |= {"group": f"{group}:7946", "members": ["10.8.0.12"]}
+    nodes.configure(here)
+    block_gossip(there, "input", "ip daddr 224.0.0.0/4")
+    with nodes.running(there):
+        assert sum("10.8.0.12 answers" in line for line in lines(here, "others", "ok")) == replies

@@ -265,3 +265,39 @@ def test_a_cookie_is_what_the_documented_derivation_gives() -> None:
 def test_cookie_requires_sixteen_byte_addresses() -> None:
     with pytest.raises(ValueError, match="expected 16"):
         tunnel_cookie(ONE.secret, bytes(4), bytes(16))
+
+
+# ---- greetings ----
+
+GROUP, OTHER_GROUP = ip_address("239.192.7.1"), ip_address("239.192.8.1")
+
+
+@pytest.mark.parametrize("group", [GROUP, ip_address("ff05::7:1")], ids=str)
+def test_greeting_begins_with_the_group_and_opens_there_or_without_one(group) -> None:
+    data = envelope(keys=(), group=group).seal(DatagramType.GREETING, b"sections")
+    assert data[HEADER.size :] == packed16(group) + b"sections"
+    for own in (group, None):
+        assert envelope(2, keys=(), group=own).open(data)[1] == b"sections"
+
+
+@pytest.mark.parametrize(
+    ("theirs", "reason"),
+    [
+        ({"keys": (Key(1, bytes(32)),)}, "bad_seal"),
+        ({"keys": (TWO,)}, "unknown_key"),
+        ({"keys": ()}, "plain_refused"),
+        ({"site": 9}, "wrong_site"),
+    ],
+)
+def test_unreadable_greeting_shows_no_misconfiguration(theirs: dict, reason: str) -> None:
+    sender, receiver = envelope(group=GROUP, **theirs), envelope(2, group=GROUP)
+    assert refusal(receiver, sender.seal(DatagramType.GREETING, b"")) == "foreign_greeting"
+    assert refusal(receiver, sender.seal(LOG, b"")) == reason
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_greeting_of_another_group_moves_no_replay_window(version: int) -> None:
+    receiver = envelope(2, group=GROUP)
+    data = envelope(group=OTHER_GROUP).seal(DatagramType.GREETING, b"", version)
+    assert refusal(receiver, data) == "foreign_greeting"
+    receiver.open(envelope(group=GROUP).seal(LOG, b""))  # It has the same counter.
