@@ -109,12 +109,17 @@ static __always_inline enum xg_verdict handle_too_big(struct xdp_md *ctx,
 						      __u32 mark, __u32 mtu)
 {
 	const int is_cut = may_cut(ctx, packet, mtu);
+	/* A flow that has retransmitted avoids the loop, as in forward(). A frozen loop would
+	 * swallow all retransmissions of a few flows, because it has granted that many frames. */
+	const int prefers_filter = is_cut && packet->path;
 	void *l3 = (void *)(long)ctx->data + XG_MASKED(packet->l3_offset, 0x7ff);
 
 	if (is_cut || xg_may_fragment(l3, (void *)(long)ctx->data_end, packet, mtu)) {
+		if (prefers_filter && leave_to_split(ctx, packet, index, mark))
+			return XG_LEFT_TO_FILTER;
 		if (redirect_with_note(ctx, packet, index, mark))
 			return XG_REDIRECTED;
-		if ((is_cut || xg_may_split(packet, mtu)) &&
+		if (!prefers_filter && (is_cut || xg_may_split(packet, mtu)) &&
 		    leave_to_split(ctx, packet, index, mark))
 			return XG_LEFT_TO_FILTER;
 	}

@@ -91,7 +91,9 @@ def test_misdirected_segment_is_flooded_in_pieces(link: Link, family: int) -> No
     assert [receive_later(link) for _ in range(2)] == world.sent
 
 
-def test_pieces_of_a_retransmission_take_its_new_path(link: Link, family: int) -> None:
+def check_retransmission(link: Link, family: int) -> int:
+    """Checks the paths of a flow that retransmits. Returns how many pieces a loop has sent."""
+
     def ports(seq: int, length: int, count: int) -> set[bytes]:
         segment = tcp(State.OTHER)
         segment.seq = seq
@@ -99,11 +101,27 @@ def test_pieces_of_a_retransmission_take_its_new_path(link: Link, family: int) -
         return {receive_later(link)[SOURCE_PORT] for _ in range(count)}
 
     link.host.forget_segments()
+    before = link.host.plane.reports.statistics()
     (first,) = ports(100, 1540, 2)
     link.host.clock.advance(RETRANSMIT_AFTER_S)
     (second,) = ports(100, 1540, 2)
     assert second != first
     assert ports(1640, 10, 1) == ports(1650, 1540, 2) == {second}
+    return link.host.plane.reports.statistics().since(before)["fragments_sent"]
+
+
+def test_pieces_of_a_retransmission_take_its_new_path_and_avoid_the_loop(
+    link: Link, cutter: str, family: int
+) -> None:
+    """A frozen loop would swallow the retransmissions."""
+    assert check_retransmission(link, family) == (2 if "loop" in cutter else 0)
+
+
+def test_loop_cuts_a_retransmission_if_no_tc_program_can(family: int) -> None:
+    with wired_host(mtu=MTU, is_frozen=True, **CUTTERS["loop"]) as (host, far):
+        host.plane.attachments._split_secret = bytes(8)
+        host.namespace.run(host.plane.attach_packets)
+        assert check_retransmission(Link(host, far), family) == 6
 
 
 @pytest.mark.parametrize("length", [1450, 1540], ids=["for one path", "for all paths"])
