@@ -36,6 +36,8 @@ stock="sysctl -qw net.ipv4.ip_forward=1 $(echo net.ipv4.conf.{all,default}.rp_fi
 ip() { command ip "$@" && if [ "$1 $2" = "netns add" ]; then on $3 $stock; fi; }
 $stock
 """
+KEY_FILE = 'key_file = "gossip.key"\n'
+NEW_KEYS = 'group = "239.192.7.1:6079"\nmembers = ["10.8.0.11"]\n'
 DONE = "-- the step has ended --\n"
 
 
@@ -44,6 +46,8 @@ def steps(release):
     docs = tree_of(release) / "docs"
     tutorial, heading, last = (docs / "tutorial.md").read_text().partition("\n## 9. ")
     assert heading
+    if release:  # `init` writes two more keys, for which the changelog has an upgrade step.
+        tutorial = tutorial.replace(KEY_FILE, KEY_FILE + NEW_KEYS)
     return STEP.findall(tutorial + (docs / "hand-off.md").read_text() + last)
 
 

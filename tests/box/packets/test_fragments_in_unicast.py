@@ -48,13 +48,16 @@ RECEIVED = ("delivered_udp", "delivered_stray", "delivered_flood", "delivered_fr
 
 @pytest.fixture
 def pop(keep_pop: KeepPop) -> RunningPop:
-    """Returns a POP of four hosts with configured members, all with AF_XDP loops."""
+    """Returns a POP of four hosts with configured members, all with AF_XDP loops.
+
+    Its MTU has room for the fragments of an IPv6 client, which cannot be fragmented again.
+    """
     service = [
         {"vip": VIPS[version], "port": names.VIP_PORT, "protocol": protocol}
         for version in (4, 6)
         for protocol in ("tcp", "udp")
     ]
-    made = keep_pop(settings={"service": service}, hosts=HOSTS, multicast=False)
+    made = keep_pop(settings={"service": service}, hosts=HOSTS, multicast=False, mtu=1600)
     made.box.set_next_hops([ENTRY])
     return made
 
