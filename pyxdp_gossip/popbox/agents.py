@@ -62,7 +62,8 @@ def init_settings(*, hand_off: bool = True) -> dict[str, dict[str, Any]]:
     """Returns the overrides that turn `default_settings` into the file that `init` writes.
 
     Only what a box must add is left: the host id, the paths of the pins, the cgroup, the control
-    socket and the key, and `members` where the network has no multicast.
+    socket and the key, and `members` where the network has no multicast. The `members` that `init`
+    writes beside `group` is left out, because the last release refuses it.
 
     Args:
         hand_off: Whether to keep that key of `init`.

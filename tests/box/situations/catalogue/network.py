@@ -58,6 +58,7 @@ SITUATIONS: Final = (
         "From the start the switch carries no multicast from host to host.",
         AVOID_THEN_ONLY_HOST_4,
         before=(switch_drops(MULTICAST, to=ALL),),
+        settings={"gossip": {"group": "239.192.7.1", "members": ["10.8.0.11"]}},
     ),
     Situation(
         "multicast stops for all hosts",
