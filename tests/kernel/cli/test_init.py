@@ -133,9 +133,9 @@ def test_init_leaves_out_and_names_both_ends_of_a_bgp_connection(
 def test_init_keeps_and_names_a_source_to_which_a_server_is_bound(lone_agent: AgentHost) -> None:
     space, vip, own = lone_agent.namespace, "198.51.100.1", "10.255.0.1"
     with ExitStack() as stack:
-        for table, (address, port) in enumerate(((vip, 443), (own, 22)), 100):
+        for metric, (address, port) in enumerate(((vip, 443), (own, 22)), 100):
             space.ip(f"addr replace {address} dev lo")
-            space.ip(f"route add default via 10.8.0.1 src {address} table {table}")
+            space.ip(f"route add default via 10.8.0.1 src {address} metric {metric}")
             stack.enter_context(space.run(socket.create_server, (address, port)))
         stack.enter_context(space.run(socket.create_server, ("", 80)))
         found, output = vips_of_init(lone_agent)
