@@ -76,7 +76,7 @@ def write_json(path: Path, value: Any) -> None:
 def warn_ignored(options: Mapping[str, object], reason: str) -> None:
     """Prints a warning for each of these options whose value is true.
 
-    A refusal would change the exit status of a command line that an earlier release accepted.
+    The command still does what its other options ask for, so this is no usage error.
     """
     for name, is_given in options.items():
         if is_given:
