@@ -7,7 +7,7 @@
  * The pieces have equal lengths and consecutive IPv4 ids, so that the owner's GRO can merge them
  * (tcp_gro_receive(), inet_gro_flush()).
  *
- * The checksums are updated, not computed anew (RFC 1624). Each piece of a damaged segment is then
+ * The checksums are updated, not recomputed (RFC 1624). Each piece of a damaged segment is then
  * wrong by as much as the segment was, and the owner drops all of them.
  *
  * The functions are pure. The forwarder and the tc program (bpf/lib/cut_segments.h) share them.

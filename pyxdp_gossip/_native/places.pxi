@@ -13,7 +13,7 @@ ctypedef void (*frame_sink)(void *context, const u8 *data, u32 length) noexcept 
 
 # Through this struct, the loop in `rings` calls a forwarder in `core`. `call` moves the places of
 # the frames to send to the front of `words`, and returns their number. If such a place has a length
-# of 0, `split` takes its index, and passes the frames that replace it to `sink`.
+# of 0, `split` receives its index, and passes the frames that replace it to `sink`.
 cdef struct burst_handler:
     size_t (*call)(void *context, u8 *memory, size_t size, u64 *words, size_t count) noexcept nogil
     void (*split)(void *context, size_t index, frame_sink sink, void *sink_context) noexcept nogil

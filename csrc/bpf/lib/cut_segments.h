@@ -73,7 +73,7 @@ __noinline int write_cut(struct __sk_buff *skb, struct packet_buffer *buffer,
 	       bpf_skb_store_bytes(skb, outer_len + header_len, buffer->bytes + at, len, 0);
 }
 
-/* Returns whether the kernel has left a segment's checksum to the NIC. The field alone cannot tell,
+/* Returns whether the kernel has left a segment's checksum to the NIC. The field is not enough,
  * because a damaged segment may have the same value. But only such an skb ignores an update that
  * does not concern the pseudo-header (inet_proto_csum_replace4()). */
 static __always_inline int is_checksum_offloaded(struct __sk_buff *skb,

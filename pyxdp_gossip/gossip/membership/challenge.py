@@ -186,7 +186,7 @@ class Challenger:
 
 
 class ForgottenIncarnations:
-    """Challenges an incarnation that the replay guard cannot tell from one that it has forgotten.
+    """Challenges an incarnation that the replay guard may have seen and forgotten.
 
     After many starts of a host, the guard refuses all incarnations below some number. A host whose
     clock was set back starts with such a number. Only a reply to a HELLO that was sent after the
