@@ -191,16 +191,18 @@ class Admission:
         * If the owner has failed and the packets arrive at this host, the local XDP program handles
           the client.
         * If the owner has failed and the packets arrive at a host without an agent, this agent
-          orders the reset, because that host's XDP program has no record of the failure.
+          orders the reset, because that host's XDP program has no record of the failure. Until
+          the grace period ends, the check continues with the retransmitted segment. If the owner
+          returns, a query then shows that it lacks the segment, and the client is prompted.
         """
         policy = self._tables[packet.family].fate_of(packet.key)
-        packet = packet.as_miss(needs_agent=not arrives_locally)
+        miss = packet.as_miss(needs_agent=not arrives_locally).pack()
         any_unreachable = any(failure.is_unreachable for failure in self._members.failures.values())
         # If the packet arrived at a host without an agent, that host may be able to reach an owner
         # that is unreachable from here. The packet is then treated as a miss too, although its
         # owner counts as failed.
         if not policy or (any_unreachable and not arrives_locally):
-            self.on_misses(packet.pack(), now, arrives_locally=arrives_locally)
+            self.on_misses(miss, now, arrives_locally=arrives_locally)
             return
         self._pending.drop(packet.key)
         if arrives_locally:
@@ -208,7 +210,7 @@ class Admission:
         if policy != HOLD:
             self._counters.add("clients_told")
             cause, host = reset_cause(self._tables[packet.family], packet.key)
-            self._emit(ResetWanted(packet.pack(), is_lost=True, cause=cause, host=host))
+            self._emit(ResetWanted(miss, is_lost=True, cause=cause, host=host))
         elif len(self._pending.checks) < CHECKS_MAX:  # The owner may still come back.
             check = self._pending.checks[packet.key] = OwnerCheck.for_retransmit(
                 packet, now, arrives_locally=False

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from pyxdp_gossip.event_records import EventKind
+from pyxdp_gossip.event_records import EventKind, EventRecord
 from pyxdp_gossip.gossip.events import (
     MemberState,
     Misses,
@@ -175,6 +175,24 @@ def test_client_is_prompted_to_retransmit_once_its_owner_is_reachable() -> None:
     pop.run(1000)
     assert any(isinstance(row, RetransmitWanted) for row in hosts[0].events)
     assert reset_count(*hosts) == 0
+
+
+def test_agentless_hosts_client_is_prompted_if_its_dead_owner_returns() -> None:
+    pop, (first, owner, _) = owned()
+    owner.runs = owner.up = False
+    pop.run(2000)
+    assert first.states(2)[-1] is MemberState.DEAD
+    retransmit_remote(pop, first)
+    pop.run(100)
+    # Only a query of kind RETRANSMIT finds out whether the socket has received the segment.
+    owner.view_of = lambda row: (  # type: ignore[method-assign]
+        KernelView.UNCONFIRMED if row.kind == EventKind.RETRANSMIT else KernelView.FULL
+    )
+    owner.runs = owner.up = True
+    pop.run(1000)
+    prompts = [row.records for row in first.events if isinstance(row, RetransmitWanted)]
+    assert {EventRecord.unpack(record).seq for record in prompts} == {1}
+    assert reset_count(first) == 0
 
 
 def test_client_gets_no_packet_if_its_owner_has_its_segments() -> None:
