@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
+from pyxdp_gossip._native import LINGER
+from pyxdp_gossip.event_records import EventRecord
+from pyxdp_gossip.gossip.events import RetransmitWanted
 from pyxdp_gossip.gossip.reset.admission import Admission
-from pyxdp_gossip.gossip.reset.owner_check import CheckState, OwnerCheck
+from pyxdp_gossip.gossip.reset.owner_check import CheckState, OwnerCheck, seq_after
 from pyxdp_gossip.gossip.reset.pending import PendingChecks
 from pyxdp_gossip.gossip.reset.socket_queries import SocketQueries, SocketQuery
-from pyxdp_gossip.gossip.reset.verdicts import Verdicts
+from pyxdp_gossip.gossip.reset.verdicts import ASSUME_LOST_NS, Verdicts
 from pyxdp_gossip.gossip.state.context import Context
 from pyxdp_gossip.gossip.state.member_table import MemberTable
 from pyxdp_gossip.session import KernelView
@@ -29,6 +32,7 @@ class OwnerChecker:
         verdicts: Verdicts,
     ) -> None:
         self._counters = context.counters
+        self._emit = context.emit
         self._members = members
         self._queries = queries
         self._pending = pending
@@ -43,7 +47,7 @@ class OwnerChecker:
     def handle_timer(self, now: int) -> None:
         """Evaluates the queries that have timed out, and sends the queries that are due."""
         for query in self._queries.pop_expired(now):
-            self._verdicts.evaluate(query, now)
+            self._evaluate(query, now)
         for check in self._pending.pop_due(now):
             self._query(check, now)
         self._send_queued(now)
@@ -53,20 +57,53 @@ class OwnerChecker:
         """Handles the reply of a host's XDP program to a socket query."""
         query = self._queries.on_reply(nonce, view)
         if query is not None:
-            self._verdicts.evaluate(query, now)
+            self._evaluate(query, now)
             self._send_queued(now)
 
     def _send_queued(self, now: int) -> None:
         for check in self._pending.pop_queued():
             self._query(check, now)
 
+    def _evaluate(self, query: SocketQuery, now: int) -> None:
+        check = self._pending.checks.get(query.record.key)
+        if check is not None and self._was_closed_after(check.packet):
+            self._finish_closed(check, now)
+        else:
+            self._verdicts.evaluate(query, now)
+
+    def _was_closed_after(self, packet: EventRecord) -> bool:
+        """Returns whether a reachable owner has announced the session's close since this packet.
+
+        All hosts would deny such a session, although its client has been served. The entry of a
+        session with strays always lingers, so the table has the time at which the close arrived.
+        """
+        entry = self._pending.tables[packet.family].get(packet.key)
+        if entry is None or not entry.flags & LINGER:
+            return False
+        owner = self._members.get(entry.owner)
+        if owner is None or owner.is_unreachable:
+            return False
+        return not seq_after(packet.at // NS_PER_MS, entry.changed_at_ms)  # Both wrap at 2**32.
+
+    def _finish_closed(self, check: OwnerCheck, now: int) -> None:
+        """Ends a check without a reset. If the client has missed the close, it sends again.
+
+        Its packet is then newer than the close. After a slow check the client has backed off, so
+        it is prompted.
+        """
+        self._pending.drop(check.packet.key)
+        if now - check.since >= ASSUME_LOST_NS:
+            self._emit(RetransmitWanted(check.packet._replace(seq=check.progress.oldest).pack()))
+
     def _query(self, check: OwnerCheck, now: int) -> None:
         check.due = 0
-        if check.state is CheckState.NO_OWNER:
+        if self._was_closed_after(check.packet):
+            self._finish_closed(check, now)
+        elif check.state is CheckState.NO_OWNER:
             self._query_all(check, now)
         elif (owner := self._pending.owner(check.packet)) is not None:
             self._pending.query_owner(check, owner, now)
-        else:  # The owner has failed, or has closed the session.
+        else:  # The owner has failed, or had closed the session before the packet arrived.
             self._admission.handle_no_owner(
                 check.packet, now, arrives_locally=check.arrives_locally
             )
