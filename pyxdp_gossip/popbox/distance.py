@@ -4,6 +4,7 @@
 The router's policy rules send the client's packets, in both directions, into a TUN device. This
 program holds each one, and writes it back to that device, from which the router forwards it as
 usual. Run it in the router's namespace as `python -m pyxdp_gossip.popbox.distance CLIENT JSON`.
+It prints a line for each TCP segment that it has lost, when the retransmission gets through.
 """
 
 from __future__ import annotations
@@ -12,7 +13,9 @@ import fcntl
 import json
 import os
 import random
+import re
 import select
+import socket
 import struct
 import sys
 import time
@@ -30,6 +33,7 @@ QUEUE_PACKETS: Final = 20_000  # The device keeps a burst while this process wai
 READS_MAX: Final = 64  # Packets that are due wait for at most this many reads.
 FIRST_TABLE: Final = 1000
 READY: Final = "the path is open"
+REPAIRED: Final = re.compile(r"^port (\d+): lost at ([\d.]+), repeated at ([\d.]+)$", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,11 +63,14 @@ class DelayLine:
         self._chance = chance
         self._held: deque[tuple[float, bytes]] = deque()
 
-    def put(self, packet: bytes, now: float) -> None:
+    def put(self, packet: bytes, now: float) -> bool:
+        """Takes a packet, and returns False if it is lost."""
         path = self._distance
-        if self._chance.random() >= path.loss:
-            delay_ms = path.rtt_ms / 2 + self._chance.uniform(-path.jitter_ms, path.jitter_ms)
-            self._held.append((now + delay_ms / 1000, packet))
+        if self._chance.random() < path.loss:
+            return False
+        delay_ms = path.rtt_ms / 2 + self._chance.uniform(-path.jitter_ms, path.jitter_ms)
+        self._held.append((now + delay_ms / 1000, packet))
+        return True
 
     @property
     def next_at(self) -> float | None:
@@ -75,6 +82,35 @@ class DelayLine:
         while self._held and self._held[0][0] <= now:
             due.append(self._held.popleft()[1])
         return due
+
+
+class Losses:
+    """Finds the times in which a connection was silent because the path had lost a TCP segment."""
+
+    def __init__(self) -> None:
+        # Maps a client's port to the lost segment's ports and numbers, and to the time of the loss.
+        self._lost: dict[int, tuple[bytes, float]] = {}
+
+    def track(self, packet: bytes, now: float, *, is_to_client: bool, is_lost: bool) -> str | None:
+        """Returns a line of the form `REPAIRED` if a port's next packet repeats its lost one."""
+        if not (is_lost or self._lost):
+            return None
+        protocol, at = (packet[9], 4 * (packet[0] & 15)) if packet[0] >> 4 == 4 else (packet[6], 40)
+        if protocol != socket.IPPROTO_TCP:
+            return None
+        segment = packet[at : at + 12]
+        port = int.from_bytes(segment[2:4] if is_to_client else segment[:2])
+        lost, lost_at = self._lost.pop(port, (b"", now))
+        if is_lost:
+            self._lost[port] = segment, lost_at if lost == segment else now
+        elif lost == segment:
+            return f"port {port}: lost at {lost_at:.3f}, repeated at {now:.3f}"
+        return None
+
+
+def repaired_losses(log: str) -> list[tuple[int, float, float]]:
+    """Returns the client's port and the monotonic times of each loss and its retransmission."""
+    return [(int(port), float(lost), float(again)) for port, lost, again in REPAIRED.findall(log)]
 
 
 def device_of(client: int) -> str:
@@ -99,6 +135,7 @@ def _carry(tun: int, client: int, distance: Distance) -> None:
     address = names.client_address(client)
     ipv4, ipv6 = ip_address(address.ipv4).packed, ip_address(address.ipv6).packed
     up, down = lines = [DelayLine(distance, random.Random(f"{client}/{n}")) for n in range(2)]
+    losses = Losses()
     while True:
         due_at = min((at for line in lines if (at := line.next_at) is not None), default=None)
         select.select([tun], [], [], due_at and max(0.0, due_at - time.monotonic()))
@@ -108,7 +145,10 @@ def _carry(tun: int, client: int, distance: Distance) -> None:
                 is_to_client = (
                     packet[16:20] == ipv4 if packet[0] >> 4 == 4 else packet[24:40] == ipv6
                 )
-                (down if is_to_client else up).put(packet, time.monotonic())
+                now = time.monotonic()
+                is_lost = not (down if is_to_client else up).put(packet, now)
+                if report := losses.track(packet, now, is_to_client=is_to_client, is_lost=is_lost):
+                    print(report, flush=True)
         for line in lines:
             for packet in line.pop_due(time.monotonic()):
                 os.write(tun, packet)

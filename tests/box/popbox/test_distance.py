@@ -2,13 +2,14 @@
 """Tests the path to a distant client."""
 
 import random
+import struct
 import time
 from contextlib import closing
 
 import pytest
 
 from pyxdp_gossip.popbox import BoxError
-from pyxdp_gossip.popbox.distance import DelayLine, Distance
+from pyxdp_gossip.popbox.distance import DelayLine, Distance, Losses, repaired_losses
 from tests.box.traffic import Connection
 
 
@@ -23,6 +24,27 @@ def test_line_delays_by_half_the_rtt_with_jitter_and_loss_but_keeps_the_order():
     assert arrived == sorted(arrived)
     assert len(early) < 850 < len(arrived) < 950
     assert line.next_at is None
+
+
+@pytest.mark.needs
+@pytest.mark.parametrize(
+    "header", [b"\x45" + bytes(8) + b"\6" + bytes(10), b"\x60\0\0\0\0\0\6" + bytes(33)]
+)
+@pytest.mark.parametrize(
+    ("segments", "expected"),
+    [
+        pytest.param([(1, True), (1, False)], [(10_000, 0, 1)], id="lost once"),
+        pytest.param([(1, True), (1, True), (1, False)], [(10_000, 0, 2)], id="lost twice"),
+        pytest.param([(1, True), (2, False), (1, False)], [], id="not silent meanwhile"),
+        pytest.param([(1, False), (1, False)], [], id="lost elsewhere"),
+    ],
+)
+def test_loss_is_reported_if_the_next_packet_repeats_it(header, segments, expected):
+    losses, lines = Losses(), []
+    for now, (seq, is_lost) in enumerate(segments):
+        packet = header + struct.pack("!HHII", 80, 10_000, seq, 7)
+        lines.append(losses.track(packet, now, is_to_client=True, is_lost=is_lost) or "")
+    assert repaired_losses("\n".join(lines)) == expected
 
 
 @pytest.mark.needs

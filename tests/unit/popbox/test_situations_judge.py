@@ -143,3 +143,21 @@ def test_long_wait_is_left_to_chance_only_if_silent_on_a_lossy_path(is_lossy, wa
     waits = Outcome("web", served_s=15, notified_s=15, is_lossy=is_lossy, was_silent=was_silent)
     late = delays(Play([Outcome("web")], {}, 0, 1), Play([waits], {}, 0, 1))
     assert bool(late) != (is_lossy and was_silent)
+
+
+@pytest.mark.parametrize(
+    ("wait_s", "loss", "is_late"),
+    [
+        pytest.param(9.1, (10_041, 104.3, 108.8), False, id="the last retransmission was lost"),
+        pytest.param(9.1, (10_047, 104.3, 108.8), True, id="on another connection"),
+        pytest.param(9.1, (10_041, 102.1, 104.3), True, id="an earlier one was lost"),
+        pytest.param(9.1, (10_041, 109.5, 114.0), True, id="after the wait"),
+        pytest.param(13.0, (10_041, 110.0, 112.8), True, id="it was late even before the loss"),
+        pytest.param(LIMIT_S, (10_041, 104.3, 114.8), True, id="the client gave up"),
+    ],
+)
+def test_only_the_time_that_a_clients_own_path_has_cost_is_excused(wait_s, loss, is_late):
+    waits = [(10_041, 100.0, wait_s, wait_s)]
+    late = Outcome("web", served_s=wait_s, notified_s=wait_s, is_lossy=True, long_waits=waits)
+    played = Play([late], {}, 0, 1, path_losses=[loss])
+    assert bool(delays(play_of((3.8, 3.8)), played)) == is_late

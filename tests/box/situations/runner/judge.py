@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from tests.box.situations.runner.measured import LIMIT_S, Outcome, Play
@@ -12,6 +13,7 @@ from tests.box.situations.runner.measured import LIMIT_S, Outcome, Play
 OVERHEAD_MAX: Final = 86  # The largest outer headers, by which `mss = "auto"` shrinks segments.
 ALLOWED_DELAY_S: Final = 5.0
 """The project's guarantee: agents lengthen a client's wait by at most this time."""
+REPLY_S: Final = 1.0  # A retransmission that ends a wait does so within this time, on any path.
 
 
 def harm(without: Play, played: Play) -> list[str]:
@@ -50,7 +52,8 @@ def delays(without: Play, played: Play) -> dict[str, str]:
     A client on a lossy path is left out if it waited in silence in either play. Chance decides
     whether it loses a dying host's last segment, or the one reset that it is sent.
     """
-    found, pairs = {}, list(zip(without.outcomes, played.outcomes, strict=True))
+    discounted = [_without_path_losses(outcome, played) for outcome in played.outcomes]
+    found, pairs = {}, list(zip(without.outcomes, discounted, strict=True))
     pairs = [pair for pair in pairs if not any(each.is_lossy and each.was_silent for each in pair)]
     for group in dict.fromkeys(outcome.group for _, outcome in pairs):
         before = [outcome for outcome, _ in pairs if outcome.group == group]
@@ -61,6 +64,32 @@ def delays(without: Play, played: Play) -> dict[str, str]:
             silent = sum(outcome.was_silent for outcome in after)
             found[group] = late + (f" ({silent} had nothing to retransmit)" if silent else "")
     return found
+
+
+def _without_path_losses(outcome: Outcome, play: Play) -> Outcome:
+    """Shortens each wait that the retransmission of a segment lost on the client's path has ended.
+
+    After an outage, such a loss doubles a timeout of several seconds, also without agents. Only the
+    time between that loss and the retransmission is subtracted.
+    """
+    if not (outcome.is_lossy and outcome.long_waits):
+        return outcome
+
+    def shortened(port: int, began: float, wait_s: float) -> float:
+        silences = (
+            repeated_at - max(lost_at, began)
+            for lossy_port, lost_at, repeated_at in play.path_losses
+            if lossy_port == port and max(began, began + wait_s - REPLY_S) <= repeated_at
+            if repeated_at <= began + wait_s
+        )
+        return wait_s if wait_s >= LIMIT_S else wait_s - max(silences, default=0.0)
+
+    waits = outcome.long_waits
+    return replace(
+        outcome,
+        notified_s=max(shortened(port, began, wait_s) for port, began, wait_s, _ in waits),
+        served_s=max(shortened(port, began, wait_s) for port, began, _, wait_s in waits),
+    )
 
 
 def broken_only_with_agents(without: Play, played: Play) -> Iterator[str]:

@@ -15,6 +15,8 @@ Within this time, TCP retransmits a request six times.
 """
 LAST_WAIT_S: Final = 3.0
 """The time that a client on the slow link allows for its final response."""
+LONG_WAIT_S: Final = 2.0
+"""The wait from which each one is recorded. It is shorter than any delay that could be too long."""
 
 
 @dataclass(slots=True)
@@ -38,6 +40,8 @@ class Outcome:
         was_silent: Whether the client gave up on a request that its host had acknowledged, so
             that it sent nothing while it waited.
         segment_bytes: The payload of the client's full segments, or 0 if it was not measured.
+        long_waits: The client's port, the monotonic start, `notified_s` and `served_s` of each wait
+            over `LONG_WAIT_S`.
     """
 
     group: str
@@ -54,6 +58,7 @@ class Outcome:
     is_lossy: bool = False
     was_silent: bool = False
     segment_bytes: int = 0
+    long_waits: list[tuple[int, float, float, float]] = field(default_factory=list)
 
     @property
     def has_survived(self) -> bool:
@@ -73,6 +78,8 @@ class Play:
         unmet: A message for each failed requirement that the situation itself has of the agents.
         reported: How the agents said that they do not keep connections here, or "".
         problems: The codes of all problems that any agent has logged, without the hosts' ids.
+        path_losses: The client's port for each segment that a client's own path has lost, with the
+            monotonic times of the loss and of the retransmission that got through.
     """
 
     outcomes: list[Outcome]
@@ -82,6 +89,7 @@ class Play:
     unmet: list[str] = field(default_factory=list)
     reported: str = ""
     problems: list[str] = field(default_factory=list)
+    path_losses: list[tuple[int, float, float]] = field(default_factory=list)
 
     @classmethod
     def from_json(cls, data: dict[str, Any]) -> Play:
@@ -91,9 +99,14 @@ class Play:
 
 
 class Clock:
-    """Times a client's successive waits, and records the longest in its outcome."""
+    """Times a client's successive waits, and records the longest in its outcome.
+
+    Attributes:
+        port: The port of the client's current connection.
+    """
 
     def __init__(self, outcome: Outcome) -> None:
+        self.port = 0
         self._outcome = outcome
         self._wait_started = time.monotonic()
         self._notified_s: float | None = None
@@ -136,6 +149,9 @@ class Clock:
     def _enter(self) -> None:
         self._outcome.served_s = max(self._outcome.served_s, self.waited_s)
         self._outcome.notified_s = max(self._outcome.notified_s, self.notified_s)
+        if self.waited_s > LONG_WAIT_S:
+            wait = self.port, self._wait_started, self.notified_s, self.waited_s
+            self._outcome.long_waits.append(wait)
 
 
 class UntimedClock(Clock):

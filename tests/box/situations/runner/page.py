@@ -63,7 +63,8 @@ clients* run without the mix. A dash means that a row's clients are counted, but
 The waits of each group of clients are compared in order: the longest without agents with the
 longest with agents, the second with the second, and so on. Waits on the slow link and for the slow
 proxy are not compared. Nor is the survival of a client on the slow link whose host is away for
-`silence_s` or longer: chance decides whether it sends meanwhile.
+`silence_s` or longer: chance decides whether it sends meanwhile. If a client's own path loses a
+segment, and its retransmission ends the wait, the time between the two is not compared.
 [`make chaos`](../../tests/README.md#random-failures) applies the same rules to random failures.
 
 A row is also red if packets circle: if the hosts forward, flood or hand off more than three times

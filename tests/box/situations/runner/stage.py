@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox import distance, names
 from pyxdp_gossip.popbox.agents import Agent, init_settings
 from pyxdp_gossip.popbox.crowd import Client
 from pyxdp_gossip.popbox.failures import PATIENCE_S
@@ -202,6 +202,12 @@ def logged_problems(box: LabBox) -> list[str]:
     return sorted(set(re.findall(r" code='([a-z_]*[a-z])", text)))
 
 
+def path_losses(box: LabBox) -> list[tuple[int, float, float]]:
+    """Returns the losses that the distant clients' paths have logged."""
+    logs = (box.folder / f"rt-{distance.device_of(client)}.log" for client in box.client_ids)
+    return distance.repaired_losses("".join(log.read_text() for log in logs if log.exists()))
+
+
 def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
     """Plays a situation once, and returns the measurements.
 
@@ -238,14 +244,15 @@ def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
         result = clients.wait_for("result")
         stage.outcomes[:0] = [Outcome(**outcome) for outcome in result["outcomes"]]
         misdelivered = box.observed().misdelivered
-        problems = logged_problems(box)
+        problems, losses = logged_problems(box), path_losses(box)
         stage.unmet += circling(box)
         for action in situation.after:
             action(stage)
     seconds = time.monotonic() - begin
     return Play(
-        stage.outcomes, stage.gone, misdelivered, seconds, stage.unmet, stage.reported, problems
-    )
+        stage.outcomes, stage.gone, misdelivered, seconds, stage.unmet, stage.reported, problems,
+        losses,
+    )  # fmt: skip
 
 
 def row_of(situation: Situation) -> Row:

@@ -134,7 +134,7 @@ class Client(threading.Thread):
     def _open(self) -> Any:
         """Opens a connection from the client's next port, skipping ports that are still in use."""
         while True:
-            port = self._next_port()
+            self._clock.port = port = self._next_port()
             self._owner = None
             if self._group.is_lwip:
                 self._socket = LwipSocket(self._number, port)
