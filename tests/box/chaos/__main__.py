@@ -3,7 +3,8 @@
 
 Run it as `python -m tests.box.chaos SEED...`. `schedule.py` draws the faults from the table in
 `faults.py`. During the run, `witness.py` logs the clients' incidents, and `answers.py` captures the
-hosts' SYN-ACKs and resets. `verdict.py` then decides which incidents the agents caused.
+hosts' SYN-ACKs and resets. `verdict.py` then decides which incidents the agents caused, and
+`hops.py` which differences between the plays are due to chance.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ import click
 
 from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.interrupts import interruptible, terminate
-from tests.box.chaos import answers, verdict, witness
+from tests.box.chaos import answers, hops, verdict, witness
 from tests.box.chaos.schedule import AT_ONCE, HOSTS, Fault, History, draw, situation
-from tests.box.situations.runner.judge import delays, harm
+from tests.box.situations.runner.judge import harm
 from tests.box.situations.runner.measured import Play
 from tests.box.situations.runner.stage import Stage, play
 from tools import environment
@@ -42,7 +43,8 @@ one without).
 
 def play_and_evaluate(seed: int, faults: list[Fault], hand_off: bool) -> tuple[list[str], bool]:
     """Plays a schedule with and without agents; returns the report and whether the run failed."""
-    history, seen = History(), []
+    history, baseline, seen = History(), History(), []
+    capture, baseline_capture = hops.Capture(faults, history), hops.Capture(faults, baseline)
     logs = LOGS / f"seed-{seed}"
 
     def read(stage: Stage) -> None:
@@ -59,13 +61,18 @@ def play_and_evaluate(seed: int, faults: list[Fault], hand_off: bool) -> tuple[l
         seed,
         faults,
         history,
-        before=(answers.record,),
-        after=(read,),
+        before=(answers.record, capture.start),
+        after=(read, capture.read),
         crowd="tests.box.chaos.witness",
     )
     played = excuse_all_resets(play(chosen, has_agents=True, hand_off=hand_off))
-    without = play(situation(seed, faults, History()), has_agents=False)
-    harmed, late = harm(without, played), list(delays(without, played).values())
+    control = situation(
+        seed, faults, baseline, before=(baseline_capture.start,), after=(baseline_capture.read,)
+    )
+    without = play(control, has_agents=False)
+    harmed = harm(hops.without_lucky_survivors(without, played, capture.packets), played)
+    baseline_stalls, stalls = map(hops.find_stalls, (baseline_capture.packets, capture.packets))
+    late = hops.late_groups(without, baseline_stalls, played, stalls)
     lines, resets = verdict.report(seen[0], with_waits=bool(late))
     lines += [f"  {line}" for line in [*harmed, *late, *history.failures]]
     is_broken = bool(resets or harmed or late or history.failures)

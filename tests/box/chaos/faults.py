@@ -58,6 +58,7 @@ class Kind:
         end: Builds the action that repairs the fault, or is None if the fault has no duration.
         is_pop_wide: Whether the fault affects the whole POP instead of one host.
         isolates_host: Whether the other hosts cannot reach the host during the fault.
+        drops_clients: Whether the packets that the router sends to the host are lost.
         ends_sessions: Whether the fault ends the host's sessions.
         withdrawn_s: The minimum and maximum delay until the router withdraws the host, or None if
             it never does. The host is announced again once the fault is over and its agent is
@@ -72,6 +73,7 @@ class Kind:
     end: Callable[[int], Action] | None = None
     is_pop_wide: bool = False
     isolates_host: bool = False
+    drops_clients: bool = False
     ends_sessions: bool = False
     withdrawn_s: tuple[float, float] | None = None
 
@@ -130,6 +132,7 @@ KINDS: Final = (
         (3, 8),
         power_fails,
         lambda host: _in_sequence(power_returns(host), agents_started(host)),
+        drops_clients=True,
         ends_sessions=True,
         withdrawn_s=(0.3, 3),
     ),
@@ -151,6 +154,7 @@ KINDS: Final = (
         partial(link_is, "down"),
         partial(link_is, "up"),
         isolates_host=True,
+        drops_clients=True,
     ),
     Kind(
         "link fails, host withdrawn",
@@ -160,6 +164,7 @@ KINDS: Final = (
         partial(link_is, "down"),
         partial(link_is, "up"),
         isolates_host=True,
+        drops_clients=True,
         withdrawn_s=(0.3, 0.3),
     ),
     Kind(
@@ -170,6 +175,7 @@ KINDS: Final = (
         partial(host_is_frozen, is_frozen=True),
         partial(host_is_frozen, is_frozen=False),
         isolates_host=True,
+        drops_clients=True,
     ),
     Kind("proxy crashes", 1, ("proxy",), (0, 0), proxy_crashes, ends_sessions=True),
     Kind(
