@@ -131,7 +131,7 @@ def test_smaller_path_mtu_is_detected(keep_pop: KeepPop) -> None:
     pop = keep_pop(settings=DEFAULTS)
     connection, owner, other = stray(pop)
     with dropped(pop.box, owner, f"meta length > {14 + 1450}"):
-        wait_for(lambda: "1450 bytes do not reach" in log_of(pop.box, other), "it is noticed")
+        wait_for(lambda: f"peer={owner} mtu=1450" in log_of(pop.box, other), "it is noticed")
         assert connection.ask(padding=6000) == owner
 
 
