@@ -3,9 +3,10 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Final
 
-from pyxdp_gossip._native import HOLD, RESET, RESET_ON_RETRANSMIT
+from pyxdp_gossip._native import CLAIM_DELAY_NS, HOLD, RESET, RESET_ON_RETRANSMIT
 from pyxdp_gossip.event_records import (
     EVENT,
     EventKind,
@@ -57,6 +58,7 @@ before the failure is detected. If a busy host's agent checked every one of thos
 would delay its detection of the failure by seconds."""
 RETRANSMITS_PER_ITERATION: Final = 1024
 """The most retransmission events that one iteration handles, so that the agent is not delayed."""
+LOST_MAX: Final = 131_072  # As many as an XDP program tracks (csrc/bpf/lib/lost_clients.h).
 
 
 class Admission:
@@ -85,6 +87,8 @@ class Admission:
         self._reserve = TokenBucket(RESERVE_CLIENTS_PER_S, RESERVE_CLIENTS_BURST)
         self._retransmit_limit = TokenBucket(RETRANSMITS_PER_S, RETRANSMITS_BURST)
         self._overflow = QueryOverflow(completeness.as_of, context.emit)
+        # The clients of lost sessions at hosts without an agent, each with the time of its reset.
+        self._lost: deque[tuple[int, EventRecord]] = deque(maxlen=LOST_MAX)
 
     def on_misses(self, records: bytes, now: int, *, arrives_locally: bool = True) -> None:
         """Starts or updates a check for each struct xg_event record of kind MISS.
@@ -196,26 +200,36 @@ class Admission:
           returns, a query then shows that it lacks the segment, and the client is prompted.
         """
         policy = self._tables[packet.family].fate_of(packet.key)
-        miss = packet.as_miss(needs_agent=not arrives_locally).pack()
         any_unreachable = any(failure.is_unreachable for failure in self._members.failures.values())
         # If the packet arrived at a host without an agent, that host may be able to reach an owner
         # that is unreachable from here. The packet is then treated as a miss too, although its
         # owner counts as failed.
         if not policy or (any_unreachable and not arrives_locally):
+            miss = packet.as_miss(needs_agent=not arrives_locally).pack()
             self.on_misses(miss, now, arrives_locally=arrives_locally)
             return
+        has_waited = packet.key in self._pending.checks
         self._pending.drop(packet.key)
         if arrives_locally:
             return
-        if policy != HOLD:
-            self._counters.add("clients_told")
-            cause, host = reset_cause(self._tables[packet.family], packet.key)
-            self._emit(ResetWanted(miss, is_lost=True, cause=cause, host=host))
+        if policy != HOLD and has_waited:
+            self._reset_lost(packet)
+        elif policy != HOLD:  # The client may have reused its port, and a claim be on its way.
+            self._lost.append((now + CLAIM_DELAY_NS, packet))
         elif len(self._pending.checks) < CHECKS_MAX:  # The owner may still come back.
             check = self._pending.checks[packet.key] = OwnerCheck.for_retransmit(
                 packet, now, arrives_locally=False
             )
             self._pending.schedule_query(check, now + RETRY_FIRST_NS)
+
+    def _reset_lost(self, packet: EventRecord) -> None:
+        """Orders the reset of a client at a host without an agent, if its session is still lost."""
+        table = self._tables[packet.family]
+        if table.fate_of(packet.key) in (RESET, RESET_ON_RETRANSMIT):
+            self._counters.add("clients_told")
+            cause, host = reset_cause(table, packet.key)
+            miss = packet.as_miss(needs_agent=True).pack()
+            self._emit(ResetWanted(miss, is_lost=True, cause=cause, host=host))
 
     # ---- rate limits ----
 
@@ -243,11 +257,14 @@ class Admission:
         self._overflow.add(records, now)
 
     def next_timer(self) -> int | None:
-        """Returns when the deferred misses are next examined, in ns."""
-        return self._overflow.next_timer()
+        """Returns when the deferred misses are next examined, or a lost client is reset, in ns."""
+        times = self._overflow.next_timer(), self._lost[0][0] if self._lost else None
+        return min((time for time in times if time is not None), default=None)
 
     def handle_timer(self, now: int) -> None:
         """Starts checks for deferred misses within the rate limit, and drops the others."""
+        while self._lost and now >= self._lost[0][0]:
+            self._reset_lost(self._lost.popleft()[1])
         if not (misses := self._overflow.handle_timer(now)):
             return
         capacity = self._query_capacity(self._pending.others(), now)

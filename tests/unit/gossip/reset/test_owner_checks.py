@@ -22,6 +22,7 @@ from pyxdp_gossip.session import KernelView
 from tests.unit.gossip.scripted_pop import HTTP, ScriptedHost, ScriptedPop, event
 
 CLIENT = 5
+CLAIM_DELAY_MS = 400
 
 
 def owned() -> tuple[ScriptedPop, list[ScriptedHost]]:
@@ -288,8 +289,19 @@ def test_client_beyond_the_check_limit_is_reset_when_it_retransmits(
     pop.run(pop.timing.silence_ms)
     assert reset_count(first) == 1 + first.answers(CLIENT)
     first.core.handle_event(Misses(there[1].pack(), are_repeated=True), pop.now)
-    pop.run(1)
+    pop.run(CLAIM_DELAY_MS)
     assert reset_count(first) == 2 + first.answers(CLIENT)
+
+
+def test_client_at_an_agentless_host_may_reuse_the_port_of_a_lost_session() -> None:
+    pop, (first, owner, third) = owned()
+    owner.runs = owner.up = False
+    pop.run(pop.timing.silence_ms + 100)
+    retransmit_remote(pop, first)
+    pop.run(50)
+    pop.happens(third, event(EventKind.OPEN, CLIENT))
+    pop.run(2 * CLAIM_DELAY_MS)
+    assert (first.owner(CLIENT), count(first, ResetWanted)) == (3, 0)
 
 
 MANY = 5000
@@ -322,12 +334,12 @@ def test_queries_are_rate_limited_if_all_clients_retransmit(kind: EventKind) -> 
     )
 
 
-def test_dead_hosts_clients_at_an_agentless_host_are_all_reset_at_once() -> None:
+def test_dead_hosts_clients_at_an_agentless_host_are_all_reset_together() -> None:
     pop, (first, owner, _) = owned_by_many()
     owner.runs = owner.up = False
     pop.run(pop.timing.silence_ms + 500)
     all_retransmit(pop, first, EventKind.RETRANSMIT_REMOTE)
-    pop.run(10)  # The simulator charges a few milliseconds for reading that many records.
+    pop.run(CLAIM_DELAY_MS + 10)  # The simulator charges some time for reading that many records.
     assert [row.is_lost for row in first.events if isinstance(row, ResetWanted)] == [True] * MANY
 
 
