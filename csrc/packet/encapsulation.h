@@ -68,6 +68,9 @@ enum xg_encapsulation {
 /* The packet is the echo of a path probe (bpf/lib/path_probes.h). Its receiver does not need the
  * mark, which only selects the counter of an AF_XDP loop. */
 #define XG_MARK_ECHO 0x40
+/* The packet takes a detour (bpf/lib/detour.h). The receiver passes it on to the owner in its
+ * table, and otherwise handles it as a relayed one. */
+#define XG_MARK_DETOUR (XG_MARK_RELAY | XG_MARK_ECHO)
 
 #define XG_GENEVE_FIRST 0x04	/* The first octet: version 0, four words of options. */
 #define XG_GENEVE_CLASS 0xff58	/* An option class from the experimental range (RFC 8926 7). */

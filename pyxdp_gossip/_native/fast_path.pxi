@@ -154,7 +154,7 @@ cdef class FastPathReceiver:
                 return False
         elif not self._follow(run, peer, payload, counter, now, latest):
             return False
-        peer._member.last_received_at = peer._member.last_reachable_at = now
+        peer._member.last_received_at = now
         peer._member.position_at = now
         return True
 

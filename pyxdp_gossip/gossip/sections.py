@@ -37,6 +37,7 @@ class SectionDispatcher:
             **_on(wire.Forget, lambda _, message: parts.members.forget(message.host)),
             **_on(wire.Leaving, parts.failure_detector.on_leave),
             **_on(wire.Accusation, parts.failure_detector.on_accusation),
+            **_on(wire.IndirectProbe, parts.detours.on_indirect_probe),
             **_on(wire.MulticastMissing, parts.fallback.on_multicast_missing),
             **_on(wire.PathLoss, parts.paths.on_path_loss),
             **_on(wire.Services, parts.services.on_services),

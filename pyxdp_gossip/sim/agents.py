@@ -27,6 +27,7 @@ RING_EVENTS: tuple[Callable[[bytes], SocketEvents | Misses], ...] = (
     SocketEvents,
     Misses,
     partial(Misses, are_repeated=True),
+    partial(Misses, are_repeated=True),
 )
 DATAGRAMS_PER_ITERATION = 256  # The real agent reads this many, and then runs its timers.
 
@@ -133,7 +134,7 @@ class VirtualAgents:
 
     def _read(self, host: Host, core: SimulatedCore) -> None:
         for ring, event in zip(
-            (host.ring, host.misses, host.retransmits), RING_EVENTS, strict=True
+            (host.ring, host.misses, host.retransmits, host.delegated), RING_EVENTS, strict=True
         ):
             if ring:
                 core.handle_event(event(b"".join(row.pack() for row in ring)), self.now)

@@ -25,8 +25,9 @@ class PacketOutcome:
     Attributes:
         host: the host whose stack received the packet, or None.
         path: "local" if the packet stayed on the host, "table" if it was forwarded to the owner in
-            the table, "flood" if it was flooded, "over" if it was passed to the stack for a reset,
-            or "waits" if it was dropped while its client is on hold.
+            the table, "flood" if it was flooded, "detour" if it went through a third host, "over"
+            if it was passed to the stack for a reset, or "waits" if it was dropped while its client
+            is on hold.
         lost: whether the packet was lost in the network, sent to a host that is down, or refused.
         refused: whether the receiver dropped the packet because it does not consider the sender an
             active member.
@@ -73,14 +74,45 @@ class Datapath:
             return self._forward(host, owner, client, syn=syn)
         if syn or host.has_socket(client):
             return PacketOutcome(host.id, "local")
+        third = self._third_host(host)
+        if third and owner not in (None, host.id):
+            return self._detour(host, third, client, is_retransmit)
         if (policy := host.reset_policy(client)) and (
             found := self._classify_lost_client(host, client, policy, is_retransmit)
         ):
             return found
         if is_retransmit and self._should_reset(host, client):
             return PacketOutcome(host.id, "over")
+        if third:
+            return self._detour(host, third, client, is_retransmit)
         self.notify(host, EventKind.MISS, client, 0)
         return self._flood(host, client, "flood")
+
+    def _third_host(self, host: Host) -> Host | None:
+        is_alive = self.clock() - host.heartbeat_at < HEARTBEAT_LIMIT_NS
+        return self.hosts[host.detour] if host.detour and is_alive else None
+
+    def _detour(self, source: Host, third: Host, client: int, is_retransmit: bool) -> PacketOutcome:
+        """Sends a packet through a third host, as csrc/bpf/lib/detour.h does."""
+        if not (third.up and self.network.is_reachable(source.id, third.id)):
+            return PacketOutcome(None, "detour", lost=True)
+        if not third.accepts(source.id):
+            return PacketOutcome(None, "detour", lost=True, refused=True)
+        if third.has_socket(client):
+            self._claim(third, client)
+            return PacketOutcome(third.id, "detour")
+        owner, _ = third.entry(client) or (None, False)
+        is_known = owner not in (None, third.id, *third.unreachable)
+        if is_retransmit or not is_known:
+            self.notify(third, EventKind.RETRANSMIT_REMOTE, client, 0)
+        if owner is None or not is_known:
+            return self._flood(third, client, "detour")
+        target = self.hosts[owner]
+        if target.up and self.network.is_reachable(third.id, owner) and target.accepts(third.id):
+            if target.has_socket(client):
+                return PacketOutcome(owner, "detour")
+            self.notify(target, EventKind.MISDIRECTED, client, third.id)
+        return PacketOutcome(None, "detour", lost=True)
 
     def _should_reset(self, host: Host, client: int) -> bool:
         """Returns whether the stack may reset a client, as in csrc/bpf/lib/lost_clients.h.
@@ -129,6 +161,8 @@ class Datapath:
         first_miss_at = host.first_miss_at.setdefault(client, now)
         timeout_ns = self.grace_period_ns // 2 if policy == RESET_ON_RETRANSMIT else CLAIM_DELAY_NS
         if host.heartbeat_at - first_miss_at < timeout_ns or policy == HOLD:
+            if third := self._third_host(host):
+                return self._detour(host, third, client, is_retransmit)
             return self._flood(host, client, "flood")
         is_lost = now - self.network.unblocked_at < RECOVERY_NS or any(
             other.has_socket(client) and not self.network.is_reachable(host.id, other.id)

@@ -79,6 +79,12 @@ class Nemesis:
         others = self._random.sample(hosts, self._random.randint(1, len(hosts)))
         self._block({(other, target) for other in others if other != target})
 
+    def cut_pair(self) -> None:
+        """Separates two hosts until the end, which may be longer than the grace period."""
+        first, second = self._some_host(), self._some_host()
+        if first is not None and second is not None and "cut_pair" not in self.injected[:-1]:
+            self.pop.network.cut = {first.id, second.id}
+
     def _block(self, pairs: set[tuple[int, int]]) -> None:
         network = self.pop.network
         network.blocked |= pairs
@@ -188,6 +194,8 @@ class Nemesis:
     def heal(self) -> None:
         """Ends all faults, so that the agents run again and all paths are reachable."""
         pop = self.pop
+        if pop.network.cut:
+            pop.network.unblocked_at = pop.now
         pop.network.heal()
         for host in pop.hosts.values():
             pop.unclog(host)
@@ -211,5 +219,6 @@ FAULTS = (
     "leave",
     "skew",
     "rotate",
+    "cut_pair",
 )
 """The names of the methods that inject a fault. A seed selects by position in this tuple."""

@@ -25,8 +25,9 @@ class SimulatedNetwork:
 
     Each rate is a probability that applies to every receiver separately. `blocked` holds the
     (source, target) pairs that cannot communicate, and `unblocked_at` is when the last block ended,
-    in ns. A host in `clogged` receives nothing until it is unclogged, and then receives all of its
-    buffered datagrams at once. The hosts in `without_multicast` receive only unicast.
+    in ns. The two hosts in `cut` do not reach each other. A host in `clogged` receives nothing
+    until it is unclogged, and then receives all of its buffered datagrams at once. The hosts in
+    `without_multicast` receive only unicast.
     """
 
     random: Random
@@ -34,13 +35,14 @@ class SimulatedNetwork:
     duplication: float = 0.0
     reordering: float = 0.0
     blocked: set[tuple[int, int]] = field(default_factory=set)
+    cut: set[int] = field(default_factory=set)
     unblocked_at: int = -RECOVERY_NS
     clogged: dict[int, list[tuple[bytes, int, bool]]] = field(default_factory=dict)
     without_multicast: set[int] = field(default_factory=set)
 
     def is_reachable(self, source: int, target: int) -> bool:
         """Returns whether the path from `source` to `target` is not blocked."""
-        return (source, target) not in self.blocked
+        return (source, target) not in self.blocked and self.cut != {source, target}
 
     def unblock(self, pairs: set[tuple[int, int]], now: int) -> None:
         """Unblocks the given (source, target) pairs."""
@@ -50,7 +52,7 @@ class SimulatedNetwork:
     def arrivals(self, source: int, target: int, now: int) -> list[int]:
         """Returns a datagram's arrival times: none if it is lost, and two if it is duplicated."""
         random = self.random
-        if (source, target) in self.blocked or (self.loss and random.random() < self.loss):
+        if not self.is_reachable(source, target) or (self.loss and random.random() < self.loss):
             return []
         if not self.duplication and not self.reordering:
             return [now + DELAY_NS[0] + int(random.random() * _SPREAD_NS)]
@@ -74,4 +76,5 @@ class SimulatedNetwork:
         """Ends all network faults except clogging. `Simulation.unclog` ends that for each host."""
         self.loss = self.duplication = self.reordering = 0.0
         self.blocked.clear()
+        self.cut.clear()
         self.without_multicast.clear()

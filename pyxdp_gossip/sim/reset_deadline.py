@@ -60,6 +60,12 @@ class ResetDeadline:
         """Cancels the deadline of a client that has been reset."""
         self._waiting.pop(client, None)
 
+    def restart(self, host: Host) -> None:
+        """Restarts the deadlines at a host, because another agent now checks its clients."""
+        for waiting in self._waiting.values():
+            if waiting.host is host:
+                waiting.since = self._agents.now
+
     def _retransmit(self, client: int, waiting: _Waiting) -> None:
         if self._waiting.get(client) is not waiting:
             return

@@ -32,8 +32,8 @@ SEED_HOSTS = 5
 # All other handshakes complete at once.
 SPLIT_HANDSHAKE_SHARE = 0.3
 SLOW_SHARE = 0.1  # This share of the immediately opened sessions has a slow link or proxy.
-# The agents' grace period. It is longer than any single fault, so a host that is cut off returns
-# before its clients are reset.
+# The agents' grace period. It is longer than any fault that leaves no detour, so a host that is cut
+# off returns before its clients are reset.
 GRACE_PERIOD_MS = 2000
 # With each seed that is a multiple of this, `hand_off` is on, proxies stop, and the router keeps
 # sending new connections to draining hosts.

@@ -41,6 +41,7 @@ RETRANSMIT_MARK, NO_AGENT_MARK = 0x04, 0x08
 # On a flooded UDP packet, this bit makes the owner send the packet back as proof of ownership.
 CONFIRM_MARK = RETRANSMIT_MARK
 UNKNOWN_ID_MARK = 0x20
+DETOUR_MARK = 0x42
 DATA, CONTROL = 0x03, 0x23
 PROBE, PROBE_REPLY = 1, 2
 QUERY, QUERY_REPLY, PATH = 3, 4, 5

@@ -72,7 +72,7 @@ def test_simulator_detects_the_reset_of_a_slow_client(
     """The injected bug resets a client that still retransmits after the grace period."""
 
     def give_up(self, check, query, now):
-        if now - check.since < self._grace_ns:
+        if now < self._grace.ends_at(check.since):
             self._pending.schedule_retry(check, now)
         else:
             self._reset_client(check, query)

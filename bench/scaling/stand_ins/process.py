@@ -22,7 +22,7 @@ from bench.scaling.stand_ins import FIRST, MEASURED
 from bench.scaling.stand_ins.host import Datagram, StandIn, bound_socket, receive_all
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.gossip.events import MemberState
-from pyxdp_gossip.gossip.membership import path_mtu
+from pyxdp_gossip.gossip.paths import path_mtu
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 

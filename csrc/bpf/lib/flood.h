@@ -5,6 +5,7 @@
 #ifndef XG_BPF_FLOOD_H
 #define XG_BPF_FLOOD_H
 
+#include "bpf/lib/detour.h"
 #include "bpf/lib/foreign_mac.h"
 #include "bpf/lib/lost_clients.h"
 #include "bpf/lib/notify.h"
@@ -65,10 +66,14 @@ static __always_inline enum xg_verdict relay(struct xdp_md *ctx, const struct xg
 			   XG_COUNT_miss_relayed);
 }
 
-/* Floods a packet through the AF_XDP loop, the flood group or a relay, whichever is available. */
+/* Floods a packet by the first that is available: a detour, the AF_XDP loop, the flood group or a
+ * relay. */
 static __always_inline enum xg_verdict flood(struct xdp_md *ctx, const struct xg_config *cfg,
 					     const struct xg_packet *packet, __u8 mark)
 {
+	if (has_detour())
+		return encapsulate(ctx, packet, detour_template(), XG_MARK_DETOUR | mark,
+				   XG_COUNT_miss_relayed);
 	/* Only the loop can send copies to the hosts that the flood group does not reach. */
 	if (cfg->flood_copies && !packet->fragment && !is_merged(ctx, packet) &&
 	    redirect_flood(ctx, packet))
@@ -89,6 +94,15 @@ static __noinline int may_flood(struct xdp_md *ctx, const struct xg_config *cfg,
 	return rate_limit_allows_many(cfg, limit, packets);
 }
 
+/* Returns the mark that makes another host's agent query the owner, if the client retransmits. */
+static __always_inline int delegate_check(struct xdp_md *ctx, struct xg_packet *packet, __u64 hash,
+					  __u32 slot)
+{
+	return track_retransmit(ctx, packet, hash, (__u16)slot, 1) == RETRANSMIT_QUERY ?
+		       XG_MARK_RETRANSMIT :
+		       0;
+}
+
 /* Floods a miss within the rate limit, and notifies the agent, which queries the other hosts. The
  * sessions of a failed host follow that host's reset policy instead (lost_clients.h). */
 static __noinline enum xg_verdict
@@ -101,6 +115,16 @@ flood_miss(struct xdp_md *ctx, struct xg_config *cfg, struct xg_packet *packet,
 
 	if (is_for_other_mac(ctx, cfg))
 		return XG_COUNT_passed_other_host;
+	if (found->meta && !found->lost && found->template_index == XG_NO_TEMPLATE &&
+	    xg_meta_owner(found->meta) != cfg->host && !(service->flags & XG_SERVICE_OBSERVE) &&
+	    has_detour()) {
+		/* With XG_MARK_HOP, a datagram comes back if its session has ended meanwhile. */
+		mark = packet->protocol == XG_PROTO_UDP ?
+			       XG_MARK_HOP :
+			       delegate_check(ctx, packet, hash, service->slot);
+		count_stray(service);
+		return send_on_detour(ctx, packet, mark, XG_COUNT_stray_forwarded);
+	}
 	count_miss(service);
 	if (service->flags & XG_SERVICE_OBSERVE)
 		return XG_COUNT_observed_miss;
@@ -118,20 +142,20 @@ flood_miss(struct xdp_md *ctx, struct xg_config *cfg, struct xg_packet *packet,
 		if (should_reset(ctx, packet, found, service->slot))
 			return XG_COUNT_passed_unowned;
 	} else if (!found->meta || found->lost) {
+		/* The claim of a detoured owner may reach only the third host. */
 		if (is_unclaimed(hash))
-			return XG_COUNT_passed_unowned;
+			return has_detour() && !packet->fragment ?
+				       send_on_detour(ctx, packet, XG_MARK_HOP,
+						      XG_COUNT_miss_relayed) :
+				       XG_COUNT_passed_unowned;
 		mark = XG_MARK_CONFIRM;
 	}
 	seen = dedup_miss(packet, hash);
 	/* A flow with more misses than a live client could cause is charged to the rate limit for
 	 * new flows, so that it cannot use up the limit for live clients. */
 	is_new = seen == RECENT_NEW || seen == RECENT_FLOODING;
-	if (!agent_alive(cfg)) {
-		int retransmit = track_retransmit(ctx, packet, hash, (__u16)service->slot);
-
-		mark |= XG_MARK_NO_AGENT |
-			(retransmit == RETRANSMIT_QUERY ? XG_MARK_RETRANSMIT : 0);
-	}
+	if (!agent_alive(cfg) || has_detour())
+		mark |= XG_MARK_NO_AGENT | delegate_check(ctx, packet, hash, service->slot);
 	/* A scan must not use up the loop either, which may be slower than the rate limit. */
 	if (is_new && !loop_has_room(ctx, packet, 1))
 		return XG_COUNT_miss_over_budget_new;
@@ -141,7 +165,7 @@ flood_miss(struct xdp_md *ctx, struct xg_config *cfg, struct xg_packet *packet,
 	if (loop_has_room(ctx, packet, 0))
 		record_miss(ctx, packet, hash);
 	/* The agent is not notified of a TCP reset, because a reset needs no reply. */
-	if (is_event_due(seen) && !(packet->tcp_flags & XG_TCP_RST))
+	if (is_event_due(seen) && !(packet->tcp_flags & XG_TCP_RST) && !has_detour())
 		notify_miss(packet, service->slot, lacks_data(ctx, packet));
 	return flood(ctx, cfg, packet, mark);
 }

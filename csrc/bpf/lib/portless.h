@@ -16,10 +16,18 @@
 #include "bpf/lib/fragments.h"
 #include "packet/portless.h"
 #include "bpf/lib/accepted_syns.h"
+#include "bpf/lib/detour.h"
 #include "bpf/lib/rate_limits.h"
 #include "bpf/lib/tunnel.h"
 
-/* Sends a later fragment from the router wherever its first fragment went. */
+/* Returns whether a packet with this mark goes to all hosts. The third host of a detour decides
+ * that itself, and applies its own rate limit. */
+static __always_inline int is_for_all_hosts(__u8 mark)
+{
+	return (mark & XG_MARK_FLOOD) || (mark & XG_MARK_DETOUR) == XG_MARK_RELAY;
+}
+
+/* Sends a later fragment wherever its first fragment went. */
 __noinline enum xg_verdict handle_later_fragment(struct xdp_md *ctx, struct xg_packet *packet)
 {
 	struct xg_config *cfg = the_config();
@@ -35,7 +43,7 @@ __noinline enum xg_verdict handle_later_fragment(struct xdp_md *ctx, struct xg_p
 	/* A later fragment of a flooded packet is charged to the rate limit for new flows. A packet
 	 * storm may exhaust that limit, but live clients hardly suffer from that, because their
 	 * segments are rarely fragmented. */
-	if (first->mark && !rate_limit_allows(cfg, XG_LIMIT_NEW))
+	if (is_for_all_hosts(first->mark) && !rate_limit_allows(cfg, XG_LIMIT_NEW))
 		return XG_COUNT_fragment_over_budget;
 	packet->source_port_be = first->source_port_be;
 	packet->destination_port_be = first->destination_port_be;
@@ -94,6 +102,10 @@ static __always_inline enum xg_verdict handle_icmp_error(struct xdp_md *ctx, str
 	if (decision == XG_DECIDE_STRAY && found.template_index != XG_NO_TEMPLATE)
 		return encapsulate(ctx, session, found.template_index, 0,
 				   XG_COUNT_icmp_forwarded);
+	if (has_detour())
+		return decision == XG_DECIDE_STRAY || rate_limit_allows(cfg, XG_LIMIT_NEW) ?
+			       send_on_detour(ctx, session, 0, XG_COUNT_icmp_forwarded) :
+			       XG_COUNT_icmp_dropped;
 	if (cfg->flood_template == XG_NO_TEMPLATE || !rate_limit_allows(cfg, XG_LIMIT_NEW))
 		return XG_COUNT_icmp_dropped;
 	return encapsulate(ctx, session, cfg->flood_template, XG_MARK_FLOOD,
@@ -125,31 +137,41 @@ __noinline enum xg_verdict handle_portless(struct xdp_md *ctx, struct xg_packet 
 	return handle_icmp_error(ctx, cfg, packet, service->slot);
 }
 
-/* Classifies a packet without ports that another host sent here. It is never forwarded. */
-static __always_inline enum xg_verdict classify_inner_portless(struct xdp_md *ctx, int is_search,
-							       struct xg_packet *inner)
+/* Classifies a packet without ports that another host sent here. Only a detour is passed on. */
+static __always_inline enum xg_verdict
+classify_inner_portless(struct xdp_md *ctx, const struct xg_tunnel *tunnel, struct xg_packet *inner)
 {
 	struct first_fragment *first;
+	struct xg_service *service;
+	__u32 owner;
 
 	if (inner->fragment == XG_FRAGMENT_LATER) {
 		/* The hosts may have their own VXLAN or IP-in-IP network, with the same headers. */
 		if (!is_vip(inner))
 			return XG_COUNT_tunnel_no_service;
 		first = first_fragment_of(inner);
+		if (first && (first->mark & XG_MARK_HOP) && !(first->mark & XG_MARK_RELAY) &&
+		    is_detour(tunnel))
+			return handle_later_fragment(ctx, inner);
 		return first && first->template_index == XG_NO_TEMPLATE ?
 			       XG_COUNT_delivered_fragment : XG_COUNT_fragment_refused;
 	}
 	if (xg_portless_of(XG_PARSE_NOT_TRANSPORT, inner) != XG_PORTLESS_ICMP ||
 	    read_icmp(ctx, inner) != XG_PORTLESS_ERROR)
 		return XG_COUNT_tunnel_malformed;
-	if (!service_at(inner->destination_be, inner->destination_port_be, inner->protocol))
+	service = service_at(inner->destination_be, inner->destination_port_be, inner->protocol);
+	if (!service)
 		return XG_COUNT_tunnel_no_service;
 	/* For a unicast error about UDP, trust the sender's table, as is done for UDP datagrams. An
 	 * unconnected socket could not confirm that the session is local. */
-	if (!is_search && inner->protocol == XG_PROTO_UDP)
+	if (!tunnel->is_search && inner->protocol == XG_PROTO_UDP)
 		return XG_COUNT_delivered_icmp;
-	return find_local_session(ctx, inner) == XG_SOCK_NONE ? XG_COUNT_icmp_unknown :
-								     XG_COUNT_delivered_icmp;
+	if (find_local_session(ctx, inner) != XG_SOCK_NONE)
+		return XG_COUNT_delivered_icmp;
+	owner = is_detour(tunnel) ? template_of_owner(inner, service->slot) : XG_NO_TEMPLATE;
+	return owner == XG_NO_TEMPLATE ?
+		       XG_COUNT_icmp_unknown :
+		       encapsulate(ctx, inner, owner, XG_MARK_HOP, XG_COUNT_icmp_forwarded);
 }
 
 #endif

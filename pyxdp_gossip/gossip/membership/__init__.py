@@ -19,7 +19,6 @@ While a host is a member:
 * `failure_detector.py` suspects a member whose heartbeats stop, and probes its XDP program. If the
   program replies, only the agent is down. Otherwise the member is declared dead by quorum, and
   `reset/failed_hosts.py` decides when its clients are reset.
-* `path_mtu.py` probes the tunnel to each member, to detect a blocked tunnel or a smaller MTU.
 * `reports.py` exchanges health reports and history queries for the operators' commands.
 
 Three faults of the setup are detected and reported: two hosts with the same id (`senders.py`), an

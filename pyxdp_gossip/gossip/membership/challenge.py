@@ -213,7 +213,9 @@ class ForgottenIncarnations:
             return
         incarnation = Incarnation(header.sender, header.incarnation, header.salt)
         request = self._request_for(incarnation)
-        if Welcome(request, self._own.host, self._own.number) in messages:
+        welcomes = (message for message in messages if isinstance(message, Welcome))
+        expected = request, self._own.host, self._own.number
+        if any((reply.request, reply.host, reply.incarnation) == expected for reply in welcomes):
             del self._requests[incarnation]
             refused.accept_later_datagrams()
         elif self._limit.allow(incarnation, now):

@@ -61,10 +61,12 @@ class Join:
         self._awaits_repair = False
         self.synced = False
 
-    def on_welcome(self, _delivery: MemberDatagram, welcome: Welcome) -> None:
+    def on_welcome(self, delivery: MemberDatagram, welcome: Welcome) -> None:
         """Stops the HELLOs to the group once a member has replied to a member list request."""
         if self._hellos.is_member_list_reply(welcome):
             self._hello_at = None
+            if welcome.unsettled_ms:
+                delivery.member.settled_at = delivery.now + welcome.unsettled_ms * NS_PER_MS
 
     def on_unreadable_peer(self) -> None:
         """Records that a peer exists, although this host cannot read that peer's datagrams."""
@@ -128,6 +130,8 @@ class Join:
             # Waiting would not help, because a table of a configured size may stay full.
             self._awaits_repair = self._lacks_refused_sessions()
             self.end(synced=True)
+            # If the member lists were lost, the other hosts show themselves by their heartbeats.
+            self._members.settle_with_peers(now + self._settle_ns)
             self._emit(Synced(partial=self._awaits_repair))
         elif not self._heartbeats.joined and now >= self._gives_up_at():
             self.end(synced=False)

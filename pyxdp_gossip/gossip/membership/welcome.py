@@ -14,8 +14,10 @@ from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX, MemberTable
 from pyxdp_gossip.gossip.state.outbox import Endpoint
 from pyxdp_gossip.gossip.state.rate_limit import KeyedTokenBucket
+from pyxdp_gossip.gossip.wire.codec import UNSETTLED_MAX_MS
 from pyxdp_gossip.gossip.wire.header import DatagramType, Header
 from pyxdp_gossip.gossip.wire.messages import Hello, MemberEntry, Members, Welcome
+from pyxdp_gossip.units import NS_PER_MS
 
 HOST_ID_MASK: Final = 0xFFFF
 # The number of members that reply to a HELLO with their member list. If all members did, a POP of n
@@ -73,7 +75,7 @@ class HelloResponder:
             is_one_of_few or self._is_list_sender(header.sender, hello.request)
         )
         others = self._others(header.sender) if sends_list else []
-        welcome = Welcome(hello.request, header.sender, header.incarnation)
+        welcome = Welcome(hello.request, header.sender, header.incarnation, self._unsettled_ms(now))
         step = self._outbox.capacity.members
         for start in range(0, max(len(others), 1), step):
             part = tuple(others[start : start + step])
@@ -89,6 +91,10 @@ class HelloResponder:
         self._services.offers.announce(endpoint)
         self._services.serving.announce(endpoint)
         return True
+
+    def _unsettled_ms(self, now: int) -> int:
+        left_ms = max(0, self._members.settled_at - now) // NS_PER_MS + 1
+        return left_ms if left_ms <= UNSETTLED_MAX_MS else 0
 
     def _is_list_sender(self, requester: int, request: int) -> bool:
         """Returns whether this host is one of the few that reply with their member list.

@@ -38,6 +38,10 @@ arrives at a      XDP there,   The running agent with the lowest host   lib/retr
 host whose agent  which marks  id acts for that host: it sends the      admission.py
 is down           its floods   queries and the reset.                   agent/reset/resets.py
 
+arrives at a      XDP there,   The third host's agent acts for that     lib/detour.h
+host that has a   which marks  host, in the same way.
+detour            its packets
+
 is in no table,   XDP          XDP floods its packets. Once the client  lib/lost_clients.h
 and no agent                   has retransmitted for nearly half the
 runs in the POP                grace period, the stack resets it.
@@ -48,7 +52,7 @@ owner's replies   agent        reports the problem.                     lost_rep
 
 In the table, "lib/" stands for `csrc/bpf/lib/`, and files without a folder are in this package.
 The grace period is `Timing.silence_ms` (`[dataplane] silence_s`, 3 s by default). It gives a host
-that is briefly unreachable the time to come back.
+that is briefly unreachable the time to come back. `state/grace.py` has its rule.
 
 A single client gets an `OwnerCheck` (`owner_check.py`), which passes through these files in order:
 

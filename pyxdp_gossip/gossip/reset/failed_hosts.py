@@ -10,7 +10,7 @@ from pyxdp_gossip.gossip.events import SessionsLost
 from pyxdp_gossip.gossip.reset.pending import PendingChecks
 from pyxdp_gossip.gossip.state.context import Context
 from pyxdp_gossip.gossip.state.member_table import HostFailure, MemberTable
-from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
+from pyxdp_gossip.units import NS_PER_S
 
 RETAIN_NS: Final = 60 * NS_PER_S
 """How long lost sessions stay in the tables. Every client of those sessions that can be reached has
@@ -24,8 +24,8 @@ class FailedHosts:
     A host loses all its sessions if it dies, leaves or becomes unreachable. After a restart, it
     loses the sessions that it no longer has.
 
-    The policy is `HOLD` until `silence_ms` after packets last reached the host, because the host
-    may come back. The policy then becomes `RESET`: a host that receives a packet of a lost session
+    The policy is `HOLD` during the grace period (`state/grace.py`), because the host may come
+    back. The policy then becomes `RESET`: a host that receives a packet of a lost session
     passes the packet to its own stack, which resets the client.
 
     In two cases a client may still be served, so the policy becomes `RESET_ON_RETRANSMIT` instead,
@@ -37,7 +37,7 @@ class FailedHosts:
     """
 
     def __init__(self, context: Context, members: MemberTable, pending: PendingChecks) -> None:
-        self._grace_ns = context.timing.silence_ms * NS_PER_MS
+        self._grace = members.grace
         self._emit = context.emit
         self._members = members
         self._pending = pending
@@ -51,7 +51,7 @@ class FailedHosts:
         waiting = [
             failure for failure in self._members.failures.values() if failure.reset_policy == HOLD
         ]
-        return min((failure.reached_at + self._grace_ns for failure in waiting), default=None)
+        return min((self._grace.ends_at(failure.reached_at) for failure in waiting), default=None)
 
     def handle_timer(self, now: int) -> None:
         """Reports new failures, and ends the grace periods that are over. Runs every iteration."""
@@ -65,9 +65,11 @@ class FailedHosts:
             if failure.decided_at is None:
                 failure.decided_at = now
                 self._report(host, failure)
-            if now >= failure.decided_at + RETAIN_NS and not failure.is_unreachable:
+            ends_at = self._grace.ends_at(failure.reached_at)
+            since = max(failure.decided_at, ends_at - self._grace.length_ns)  # It skips outages.
+            if now >= since + RETAIN_NS and not failure.is_unreachable:
                 self._members.forget_failure(host)
-            elif now >= failure.reached_at + self._grace_ns:
+            elif now >= ends_at:
                 self._end_grace_period(host, failure, all_running)
 
     def _end_grace_period(self, host: int, failure: HostFailure, all_running: bool) -> None:
@@ -80,7 +82,7 @@ class FailedHosts:
     def _all_agents_running(self) -> bool:
         """Returns whether every active and reachable host has a running agent."""
         stopped = map(self._members.get, self._members.active() - self._members.running)
-        return all(member is None or member.is_unreachable for member in stopped)
+        return all(member is None or member.is_cut_off for member in stopped)
 
     def _report(self, host: int, failure: HostFailure) -> None:
         self._emit(SessionsLost(host, failure.reset_policy, was_dead=failure.was_dead))

@@ -5,12 +5,11 @@ from __future__ import annotations
 
 from pyxdp_gossip._native import LINGER
 from pyxdp_gossip.event_records import EventRecord
-from pyxdp_gossip.gossip.events import RetransmitWanted
 from pyxdp_gossip.gossip.reset.admission import Admission
 from pyxdp_gossip.gossip.reset.owner_check import CheckState, OwnerCheck, seq_after
 from pyxdp_gossip.gossip.reset.pending import PendingChecks
 from pyxdp_gossip.gossip.reset.socket_queries import SocketQueries, SocketQuery
-from pyxdp_gossip.gossip.reset.verdicts import ASSUME_LOST_NS, Verdicts
+from pyxdp_gossip.gossip.reset.verdicts import Verdicts
 from pyxdp_gossip.gossip.state.context import Context
 from pyxdp_gossip.gossip.state.member_table import MemberTable
 from pyxdp_gossip.session import KernelView
@@ -32,7 +31,6 @@ class OwnerChecker:
         verdicts: Verdicts,
     ) -> None:
         self._counters = context.counters
-        self._emit = context.emit
         self._members = members
         self._queries = queries
         self._pending = pending
@@ -67,7 +65,7 @@ class OwnerChecker:
     def _evaluate(self, query: SocketQuery, now: int) -> None:
         check = self._pending.checks.get(query.record.key)
         if check is not None and self._was_closed_after(check.packet):
-            self._finish_closed(check, now)
+            self._verdicts.finish_served(check, now)
         else:
             self._verdicts.evaluate(query, now)
 
@@ -76,6 +74,7 @@ class OwnerChecker:
 
         All hosts would deny such a session, although its client has been served. The entry of a
         session with strays always lingers, so the table has the time at which the close arrived.
+        A client that has missed the close sends again, and that packet is newer.
         """
         entry = self._pending.tables[packet.family].get(packet.key)
         if entry is None or not entry.flags & LINGER:
@@ -85,20 +84,10 @@ class OwnerChecker:
             return False
         return not seq_after(packet.at // NS_PER_MS, entry.changed_at_ms)  # Both wrap at 2**32.
 
-    def _finish_closed(self, check: OwnerCheck, now: int) -> None:
-        """Ends a check without a reset. If the client has missed the close, it sends again.
-
-        Its packet is then newer than the close. After a slow check the client has backed off, so
-        it is prompted.
-        """
-        self._pending.drop(check.packet.key)
-        if now - check.since >= ASSUME_LOST_NS:
-            self._emit(RetransmitWanted(check.packet._replace(seq=check.progress.oldest).pack()))
-
     def _query(self, check: OwnerCheck, now: int) -> None:
         check.due = 0
         if self._was_closed_after(check.packet):
-            self._finish_closed(check, now)
+            self._verdicts.finish_served(check, now)
         elif check.state is CheckState.NO_OWNER:
             self._query_all(check, now)
         elif (owner := self._pending.owner(check.packet)) is not None:

@@ -12,10 +12,8 @@ from pyxdp_gossip._native import LINGER, SessionTable
 from pyxdp_gossip.event_records import EventRecord
 from pyxdp_gossip.gossip.reset.owner_check import RETRY_FIRST_NS, CheckState, OwnerCheck
 from pyxdp_gossip.gossip.reset.socket_queries import SocketQueries
-from pyxdp_gossip.gossip.state.context import Context
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.member_table import MemberTable
-from pyxdp_gossip.units import NS_PER_MS
 
 QUERIES_IN_FLIGHT_MAX: Final = 64
 """The most queries in flight to one owner. Further queries are queued, and each reply lets one of
@@ -31,12 +29,11 @@ class PendingChecks:
 
     def __init__(
         self,
-        context: Context,
         members: MemberTable,
         tables: Mapping[int, SessionTable],
         queries: SocketQueries,
     ) -> None:
-        self._grace_ns = context.timing.silence_ms * NS_PER_MS
+        self._grace = members.grace
         self._members = members
         self.tables = tables
         self._queries = queries
@@ -81,7 +78,7 @@ class PendingChecks:
 
     def resume_after_stall(self, now: int) -> None:
         """Extends the grace periods after a stall, so that each check gets one more query."""
-        latest = now - self._grace_ns + 2 * RETRY_FIRST_NS
+        latest = now - self._grace.length_ns + 2 * RETRY_FIRST_NS
         for check in self.checks.values():
             check.since = max(check.since, latest)
 
@@ -92,17 +89,16 @@ class PendingChecks:
 
     def schedule_retry(self, check: OwnerCheck, now: int) -> None:
         """Schedules a retry with exponential backoff, or sooner if a grace period ends first."""
-        ends = [check.since + self._grace_ns]
+        ends = [self._grace.ends_at(check.since)]
         if check.state is CheckState.NO_OWNER:
             unreachable_at = max(
-                (member.last_reachable_at for member in self._members if member.is_unreachable),
-                default=0,
+                (member.reached_at for member in self._members if member.is_cut_off), default=0
             )
-            ends += [self._members.settled_at, unreachable_at + self._grace_ns]
+            ends += [self._members.settled_at, self._grace.ends_at(unreachable_at)]
         self.schedule_query(
             check, min([now + check.retry_ns, *(time for time in ends if time > now)])
         )
-        check.retry_ns *= 2
+        check.retry_ns = min(2 * check.retry_ns, self._grace.length_ns)
 
     def next_timer(self) -> int | None:
         """Returns when the next query is due, in ns."""

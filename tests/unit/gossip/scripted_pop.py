@@ -46,6 +46,7 @@ from pyxdp_gossip.sim.network import DELAY_NS
 KEYS = (Key(1, bytes(range(32))),)
 HTTPS = Service(ip_address("198.51.100.1"), 443, "tcp")
 HTTP = Service(ip_address("198.51.100.1"), 80, "tcp")
+VXLAN = 3  # Its `tunnel_format`.
 LARGE = Size(buckets=1 << 12, digest_buckets=1 << 10, datagrams=1 << 16)  # Fits 16,000 sessions.
 
 
@@ -206,9 +207,13 @@ class ScriptedPop(VirtualAgents):
 
     def _probe(self, host: ScriptedHost, wanted: ProbeWanted) -> None:
         target = self.hosts.get(str(wanted.address))
-        lost = self.probe_lost(host.address, str(wanted.address))
-        if target is not None and target.up and not lost:
+        if target is not None and target.up and not self._is_lost(host, target):
             host.core.handle_event(ProbeAnswered(wanted.host, wanted.nonce), self.now)
+
+    def _is_lost(self, source: ScriptedHost, target: ScriptedHost) -> bool:
+        """Returns whether a probe or a query gets no reply."""
+        ends = source.address, target.address
+        return self.probe_lost(*ends) or not self.tunnel_mtu(*ends)
 
     def _probe_path(self, host: ScriptedHost, address: str, tries_sizes: bool) -> None:
         target = self.hosts.get(address)
@@ -230,8 +235,7 @@ class ScriptedPop(VirtualAgents):
         if it has an open socket for it.
         """
         target = self.hosts.get(str(wanted.address))
-        lost = self.probe_lost(host.address, str(wanted.address))
-        if target is None or not target.up or lost or target.kernel is None:
+        if target is None or not target.up or self._is_lost(host, target) or target.kernel is None:
             return
         (row,) = unpack_records(wanted.record, 1)
         view = target.view_of(row)

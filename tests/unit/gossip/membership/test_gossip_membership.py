@@ -22,7 +22,7 @@ from pyxdp_gossip.gossip.membership.heartbeats import SCORE_MAX, LocalHealth
 from pyxdp_gossip.gossip.wire.codec import DATAGRAM_MIN, TAG_BYTES, encode_message
 from pyxdp_gossip.gossip.wire.header import HEADER, DatagramType, decode_header
 from pyxdp_gossip.gossip.wire.messages import Nack
-from tests.unit.gossip.scripted_pop import MS, ScriptedHost, ScriptedPop, event
+from tests.unit.gossip.scripted_pop import MS, VXLAN, ScriptedHost, ScriptedPop, event
 
 OPEN, CLOSE = EventKind.OPEN, EventKind.CLOSE
 ALIVE, SUSPECT = MemberState.ALIVE, MemberState.SUSPECT
@@ -113,7 +113,8 @@ def test_one_observer_alone_is_no_quorum() -> None:
 
 def test_partly_isolated_host_sends_a_bounded_number_of_accusations() -> None:
     pop = ScriptedPop()
-    hosts = pop.start_all(*range(1, 9))
+    hosts = [pop.start(host, tunnel_format=VXLAN) for host in range(1, 9)]  # It has no detours.
+    pop.run(1500)
     cut(pop, *((other, hosts[0]) for other in hosts[1:6]))
     pop.run(5000)
     assert hosts[0].active() == set(range(1, 9))

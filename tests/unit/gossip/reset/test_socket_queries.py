@@ -196,8 +196,34 @@ def test_agent_started_in_a_split_pop_spares_the_other_parts_clients() -> None:
     assert (first.owner(5), reset_count(first)) == (4, 0)
 
 
-def test_new_agent_resets_a_waiting_client_one_grace_period_after_its_start() -> None:
-    pop, _hosts = settled(1, 2, 3)
+@pytest.mark.parametrize("off_ms", [0, 1500])
+def test_rebooted_host_resets_its_clients_one_grace_period_after_its_crash(off_ms: int) -> None:
+    pop, (first, *_) = settled(1, 2, 3)
+    first.runs = first.up = False
+    pop.run(off_ms)
+    first = pop.start(1)
+    pop.run(300)
+    miss(pop, first, 5)
+    pop.run(pop.timing.silence_ms - off_ms - 300 + AT_ONCE_MS)
+    assert reset_count(first) == 1
+
+
+def test_new_agent_waits_for_a_host_that_its_peers_have_just_declared_dead() -> None:
+    pop, (*_, third) = settled(1, 2, 3)
+    third.runs = third.up = False
+    pop.run(1200)
+    fourth = pop.start(4)
+    pop.run(100)
+    miss(pop, fourth, 5)
+    pop.run(pop.timing.silence_ms - 1300 - pop.timing.heartbeat_ms)
+    assert reset_count(fourth) == 0
+    pop.run(pop.timing.heartbeat_ms + AT_ONCE_MS)
+    assert reset_count(fourth) == 1
+
+
+def test_new_agent_waits_a_whole_grace_period_if_a_peer_does_not_announce_its_own() -> None:
+    pop, (_, second, _) = settled(1, 2, 3)
+    second.core._parts.hello_responder._unsettled_ms = lambda _now: 0  # as version 0.7.0 does
     first = pop.start(1)
     pop.run(1000)
     miss(pop, first, 5)

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Packs accusations into few datagrams, because the hosts of a rack fail together."""
+"""Sends this host's accusations, and counts those of the other hosts."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from pyxdp_gossip.gossip.state.context import Context
+from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.member_table import MemberTable
 from pyxdp_gossip.gossip.state.outbox import MERGED_MAX, Destination
 from pyxdp_gossip.gossip.wire.codec import SECTIONS_MAX, encode_message
@@ -21,7 +22,7 @@ _SECTION_BYTES: Final = len(encode_message(Accusation(0, 0)))
 
 
 class AccusationSender:
-    """Sends the first accusations at once, and those that follow in batches."""
+    """Sends the first accusations at once, and those that follow in batches, as a rack fails."""
 
     def __init__(self, context: Context, members: MemberTable) -> None:
         self._outbox = context.outbox
@@ -56,3 +57,38 @@ class AccusationSender:
         for start in range(0, len(accusations), step):
             part = accusations[start : start + step]
             self._outbox.put(destination, DatagramType.MEMBERSHIP, *part)
+
+
+def recent_accusers(member: Member, since: int) -> set[int]:
+    """Returns the hosts that have accused a member since that time, in ns."""
+    return {host for host, at in member.accusers.items() if at >= since}
+
+
+def has_quorum(member: Member, observers: set[int], since: int) -> bool:
+    """Counts the votes against a member whose agent is not running.
+
+    The votes are validated only when there are enough of them. The invalid ones are then discarded,
+    so that they do not cause another count with each further vote.
+    """
+    needed = (len(observers) + 1) // 2 + 1 - member.found_dead
+    if len(member.accusers) < needed:
+        return False
+    valid = recent_accusers(member, since) & observers
+    member.accusers = {host: member.accusers[host] for host in valid}
+    return len(valid) >= needed
+
+
+def is_for_other_incarnation(accusation: Accusation, member: Member) -> bool:
+    """Returns whether an accusation is about another incarnation, and must be ignored.
+
+    Incarnation 0 means "unknown", and matches any incarnation. An agent uses 0 for the members that
+    it adopted from the tables.
+
+    An accusation of an earlier incarnation is not ignored if the member is dead or has left. The
+    accuser has then merely missed that the member restarted before it went away.
+    """
+    if 0 in (accusation.incarnation, member.incarnation):
+        return False
+    if accusation.incarnation == member.incarnation:
+        return False
+    return member.state.active or accusation.incarnation > member.incarnation

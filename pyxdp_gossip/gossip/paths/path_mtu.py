@@ -14,7 +14,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from pyxdp_gossip.event_records import unpack_records
-from pyxdp_gossip.gossip.events import PathMtuChanged, PathProbesWanted
+from pyxdp_gossip.gossip.events import PathMtuChanged, PathProbesWanted, UnreachableReason
+from pyxdp_gossip.gossip.membership.failure_detector import FailureDetector
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX, MemberTable
@@ -28,7 +29,6 @@ INTERVAL_NS = 600 * NS_PER_MS  # The interval between two probes to the same hos
 # limits the probing to 83 hosts per second.
 INTERVAL_PER_HOST_NS = 12 * NS_PER_MS
 # The number of probe intervals without a full-size probe after which the receiver reports a loss.
-# The sender then tries smaller probes before it marks the tunnel as blocked.
 MISSED_INTERVALS = 3
 # The smallest probe size that is applied as a path MTU. If a receiver reports a smaller size, the
 # MTU stays as it is, and probes of several sizes continue.
@@ -50,8 +50,8 @@ class Path:
         announced: the size of the largest probe that the member sends, or 0 if none has arrived.
         limit: the size of this host's largest probe that reaches the member, according to the
             member's latest report. It is 0 if no probe arrives, and None if all probes arrive.
+            While there is a limit, the member is sent probes of several sizes.
         reported_at: when the member's latest report arrived.
-        tries_sizes: whether the member is sent probes of several sizes, because it reports a loss.
         is_lossy: whether this host has reported a loss to the member.
     """
 
@@ -60,19 +60,21 @@ class Path:
     announced: int = 0
     limit: int | None = None
     reported_at: int = 0
-    tries_sizes: bool = False
     is_lossy: bool = False
 
 
 class PathProber:
     """Probes the path to each member, and exchanges reports of missing probes with the members."""
 
-    def __init__(self, context: Context, members: MemberTable, now: int) -> None:
+    def __init__(
+        self, context: Context, members: MemberTable, detector: FailureDetector, now: int
+    ) -> None:
         self._host = context.local.host
         self._clock = context.clock
         self._outbox = context.outbox
         self._emit = context.emit
         self._members = members
+        self._detector = detector
         self._paths: dict[int, Path] = {}
         self._interval_ns = INTERVAL_NS
         self._next_at = now
@@ -109,9 +111,9 @@ class PathProber:
         rows, probed = [], []
         for member in peers:
             path = self._paths.setdefault(member.host, Path(since=now + interval))
-            if path.tries_sizes and now - path.reported_at > MISSED_INTERVALS * interval:
+            if path.limit is not None and now - path.reported_at > MISSED_INTERVALS * interval:
                 self._set_limit(member, path, None)
-            probed.append((member.host, path.tries_sizes))
+            probed.append((member.host, path.limit is not None))
             arrives = _largest_received(path, now - MISSED_INTERVALS * interval)
             if arrives is not None:
                 rows.append((member.host, arrives))
@@ -139,29 +141,26 @@ class PathProber:
 
     def on_path_loss(self, delivery: MemberDatagram, lost: PathLoss) -> None:
         """Handles a member's report of missing probes, if the missing probes are this host's."""
-        path = self._paths.get(delivery.member.host)
+        member = delivery.member
+        path = self._paths.get(member.host)
         covered_from = delivery.now - MISSED_INTERVALS * self._interval_ns
         for host, arrives in lost.rows:
             if host == self._host and path is not None:
                 path.reported_at = delivery.now
-                if arrives != ALL_ARRIVES and delivery.member.was_probe_refused(covered_from):
+                if arrives != ALL_ARRIVES and member.was_probe_refused(covered_from):
                     continue  # The missing probes may never have entered the path.
-                # No probe arrives, but only full-size probes were sent so far. Smaller probes may
-                # still get through, so they are tried before the tunnel counts as blocked.
-                if arrives == 0 and not path.tries_sizes:
-                    path.tries_sizes = True
-                    self._emit(PathProbesWanted([(delivery.member.host, True)]))
-                else:
-                    self._set_limit(
-                        delivery.member, path, None if arrives == ALL_ARRIVES else arrives
-                    )
+                if arrives == 0:
+                    # The first missing probe was sent no later than one interval into the report.
+                    since = covered_from + self._interval_ns
+                    self._detector.on_loss(member, UnreachableReason.DEAF, since, delivery.now)
+                    if path.limit is None:  # Smaller probes may still get through.
+                        self._emit(PathProbesWanted([(member.host, True)]))
+                self._set_limit(member, path, None if arrives == ALL_ARRIVES else arrives)
 
     def _set_limit(self, member: Member, path: Path, limit: int | None) -> None:
         before, path.limit = path.limit, limit
-        path.tries_sizes = limit is not None
-        if limit == 0 and not member.is_tunnel_blocked:
-            member.tunnel_blocked_at = path.reported_at
-        self._members.set_reachability(member, is_tunnel_blocked=limit == 0)
+        if limit != 0:
+            self._detector.on_tunnel_open(member)
         if limit != before and (limit is None or limit >= MTU_MIN):
             self._emit(PathMtuChanged(member.host, limit))
 
