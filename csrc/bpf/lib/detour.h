@@ -3,12 +3,13 @@
  * Sends packets through a third host, while an owner is unreachable from here but not from there.
  *
  * The agent selects the third host (gossip/paths/detours.py). That host gets the strays of the
- * owners without a header template. It gets all floods too, because this host may lack those
+ * owners without a header template. It gets all TCP misses too, because this host may lack those
  * owners' sessions. This host's socket queries do not reach the owners either, so the third host's
- * agent checks the clients, as it does for a host without an agent.
+ * agent checks the clients, as it does for a host without an agent. A datagram is first flooded as
+ * usual, and takes the detour if no host has claimed it.
  *
- * The third host passes a packet on to the owner in its own table, or else floods it. Both go out
- * directly and with XG_MARK_HOP, so no packet takes a second detour or circles.
+ * The third host passes a packet on to the owner in its own table, or else floods a segment and
+ * returns a datagram. All of these go out directly, so no packet takes a second detour.
  */
 #ifndef XG_BPF_DETOUR_H
 #define XG_BPF_DETOUR_H

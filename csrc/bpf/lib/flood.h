@@ -66,12 +66,19 @@ static __always_inline enum xg_verdict relay(struct xdp_md *ctx, const struct xg
 			   XG_COUNT_miss_relayed);
 }
 
+/* Returns whether a flood takes the detour. A datagram does not, because the owner's confirmation
+ * (XG_MARK_CONFIRM) must come back to this host. */
+static __always_inline int floods_by_detour(const struct xg_packet *packet)
+{
+	return packet->protocol == XG_PROTO_TCP && has_detour();
+}
+
 /* Floods a packet by the first that is available: a detour, the AF_XDP loop, the flood group or a
  * relay. */
 static __always_inline enum xg_verdict flood(struct xdp_md *ctx, const struct xg_config *cfg,
 					     const struct xg_packet *packet, __u8 mark)
 {
-	if (has_detour())
+	if (floods_by_detour(packet))
 		return encapsulate(ctx, packet, detour_template(), XG_MARK_DETOUR | mark,
 				   XG_COUNT_miss_relayed);
 	/* Only the loop can send copies to the hosts that the flood group does not reach. */
@@ -154,7 +161,7 @@ flood_miss(struct xdp_md *ctx, struct xg_config *cfg, struct xg_packet *packet,
 	/* A flow with more misses than a live client could cause is charged to the rate limit for
 	 * new flows, so that it cannot use up the limit for live clients. */
 	is_new = seen == RECENT_NEW || seen == RECENT_FLOODING;
-	if (!agent_alive(cfg) || has_detour())
+	if (!agent_alive(cfg) || floods_by_detour(packet))
 		mark |= XG_MARK_NO_AGENT | delegate_check(ctx, packet, hash, service->slot);
 	/* A scan must not use up the loop either, which may be slower than the rate limit. */
 	if (is_new && !loop_has_room(ctx, packet, 1))
@@ -165,7 +172,7 @@ flood_miss(struct xdp_md *ctx, struct xg_config *cfg, struct xg_packet *packet,
 	if (loop_has_room(ctx, packet, 0))
 		record_miss(ctx, packet, hash);
 	/* The agent is not notified of a TCP reset, because a reset needs no reply. */
-	if (is_event_due(seen) && !(packet->tcp_flags & XG_TCP_RST) && !has_detour())
+	if (is_event_due(seen) && !(packet->tcp_flags & XG_TCP_RST) && !floods_by_detour(packet))
 		notify_miss(packet, service->slot, lacks_data(ctx, packet));
 	return flood(ctx, cfg, packet, mark);
 }

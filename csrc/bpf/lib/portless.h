@@ -150,8 +150,8 @@ classify_inner_portless(struct xdp_md *ctx, const struct xg_tunnel *tunnel, stru
 		if (!is_vip(inner))
 			return XG_COUNT_tunnel_no_service;
 		first = first_fragment_of(inner);
-		if (first && (first->mark & XG_MARK_HOP) && !(first->mark & XG_MARK_RELAY) &&
-		    is_detour(tunnel))
+		if (first && first->template_index != XG_NO_TEMPLATE &&
+		    !(first->mark & XG_MARK_RELAY) && is_detour(tunnel))
 			return handle_later_fragment(ctx, inner);
 		return first && first->template_index == XG_NO_TEMPLATE ?
 			       XG_COUNT_delivered_fragment : XG_COUNT_fragment_refused;

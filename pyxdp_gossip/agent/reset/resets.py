@@ -9,7 +9,7 @@ foresee that, so it sends a reset itself only if the session is known to have be
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 from pyxdp_gossip._native import HEARTBEAT_LIMIT_NS, HOLD, RESET
 from pyxdp_gossip.agent.context import AgentContext
@@ -18,7 +18,7 @@ from pyxdp_gossip.agent.reset.scheduler import TickleScheduler
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EventRecord, each_record, reset_record, slot_in
 from pyxdp_gossip.gossip.events import MemberState, OwnerFound, ResetWanted
-from pyxdp_gossip.session import Service
+from pyxdp_gossip.session import Address, Service
 
 
 class Resets:
@@ -60,17 +60,18 @@ class Resets:
                 owners.set_fate(host, 0)
                 self._plane.maps.heartbeat(now - HEARTBEAT_LIMIT_NS)
 
-    def on_reset_wanted(self, event: ResetWanted, now: int) -> None:
+    def on_reset_wanted(self, event: ResetWanted, local_vips: Container[Address], now: int) -> None:
         """Resets one client.
 
         The clients of a failed host can number thousands, so they are batched until `flush`.
+        So is another host's client whose VIP is not local, because this stack would not reply.
         """
         service = self._services.get(slot_in(event.record))
         if service is None or service.protocol == "udp":
             # UDP has no reset. The local server handles the client's next datagram, as it would
             # if no agent ran.
             return
-        if event.is_lost:
+        if event.is_lost or not (event.arrives_locally or service.vip in local_vips):
             self._batch.append(event.record)
         elif not self._pass_to_stack(event.record, service, now):
             return
@@ -110,10 +111,10 @@ class Resets:
         return True
 
     def _reset_many(self, records: bytes) -> None:
-        """Sends resets to many clients of a failed host, given their struct xg_event records.
+        """Sends resets to clients that arrive at another host, given their struct xg_event records.
 
-        These clients arrive at a host without an agent. The table shows that their sessions were on
-        the failed host, so no other stack could serve them.
+        Their sessions were on a failed host, or all hosts have denied them, so no stack could serve
+        them.
         """
         slots = [slot_in(record) for record in each_record(records)]
         services = {slot: self._services[slot] for slot in set(slots)}

@@ -8,7 +8,7 @@ A detour rests on proof of both its legs, which is renewed in each round:
 3. The third host probes each owner that it reaches directly, and reports those that reply.
 
 That report is a proof for the grace period, so no client of a detoured owner is reset. This host
-may lack the owners' sessions, because their gossip may not arrive either. So all its misses take
+may lack the owners' sessions, because their gossip may not arrive either. So its misses take
 the detour too, and one third host serves all owners. csrc/bpf/lib/detour.h sends the packets.
 
 Source: the indirect ping of SWIM (Das, Gupta and Motivala, DSN 2002, section 3.1).

@@ -113,6 +113,7 @@ class Admission:
             if len(self._pending.unowned) < room:
                 packet = EventRecord.unpack(record).as_miss(needs_agent=needs_agent)
                 self._check_miss(packet, check.since if check else now, now, has_data=has_data)
+                self._pending.checks[key].arrives_locally = arrives_locally
             else:
                 deferred.append(record)
                 if check is not None:
@@ -192,12 +193,11 @@ class Admission:
         """Handles a retransmitting client whose session has no reachable owner in the table.
 
         * If no owner has failed, the packet is treated as a miss.
-        * If the owner has failed and the packets arrive at this host, the local XDP program handles
-          the client.
-        * If the owner has failed and the packets arrive at a host without an agent, this agent
-          orders the reset, because that host's XDP program has no record of the failure. Until
-          the grace period ends, the check continues with the retransmitted segment. If the owner
-          returns, a query then shows that it lacks the segment, and the client is prompted.
+        * During a failed owner's grace period, the check continues. If the owner returns, a query
+          shows that it lacks the segment, and the client is prompted.
+        * After that period, if the packets arrive at this host, the XDP program handles the client.
+        * Otherwise this agent orders the reset, because the XDP program of a host without an agent
+          has no record of the failure.
         """
         policy = self._tables[packet.family].fate_of(packet.key)
         any_unreachable = any(failure.is_unreachable for failure in self._members.failures.values())
@@ -210,7 +210,7 @@ class Admission:
             return
         has_waited = packet.key in self._pending.checks
         self._pending.drop(packet.key)
-        if arrives_locally:
+        if policy != HOLD and arrives_locally:
             return
         if policy != HOLD and has_waited:
             self._reset_lost(packet)
@@ -218,7 +218,7 @@ class Admission:
             self._lost.append((now + CLAIM_DELAY_NS, packet))
         elif len(self._pending.checks) < CHECKS_MAX:  # The owner may still come back.
             check = self._pending.checks[packet.key] = OwnerCheck.for_retransmit(
-                packet, now, arrives_locally=False
+                packet, now, arrives_locally=arrives_locally
             )
             self._pending.schedule_query(check, now + RETRY_FIRST_NS)
 

@@ -73,8 +73,15 @@ def test_joining_host_serves_the_clients_of_a_host_without_agent(make_box: MakeB
         assert forwarded_by(box, THIRD) > 0
 
 
-def test_strays_take_a_detour_while_two_hosts_are_separated(make_box: MakeBox) -> None:
+@pytest.mark.parametrize("third_has_vip", [True, False])
+def test_strays_take_a_detour_while_two_hosts_are_separated(
+    make_box: MakeBox, third_has_vip: bool
+) -> None:
     box = started(make_box, 3)
+    if not third_has_vip:
+        box.run_in(
+            box.host_namespace(THIRD), ["ip", "address", "flush", "dev", "lo", "scope", "global"]
+        )
     ports = f"{{ {names.host_port(OWNER)}, {names.host_port(FORWARDER)} }}"
     between = f"iifname {ports} oifname {ports}"
     with strays(box) as old:
@@ -99,7 +106,7 @@ def test_strays_take_a_detour_while_two_hosts_are_separated(make_box: MakeBox) -
 
         assert forwarded_by(box, THIRD) > 0
         wait_for(is_direct, "the direct path")
-        wait_for(lambda: not box.problems(FORWARDER), "the end of the problem", poll_s=0.2)
+        wait_for(lambda: f"way_to_{OWNER}" not in box.problems(FORWARDER), "the problem's end")
 
 
 def test_lost_probe_replies_make_no_host_unreachable(make_box: MakeBox) -> None:

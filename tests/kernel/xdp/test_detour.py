@@ -149,11 +149,11 @@ def test_unowned_session_takes_no_detour(host: HostUnderTest, family: int) -> No
     assert run(host, segment(family, State.UNOWNED_MARK)) == "passed_unowned"
 
 
-def test_datagram_requests_its_return_unless_it_is_a_new_miss(
+def test_datagram_takes_the_detour_unless_a_flood_may_still_find_its_owner(
     host: HostUnderTest, family: int
 ) -> None:
     assert run(host, datagram(family, State.NO_TEMPLATE)) == (THIRD, DETOUR | HOP_MARK)
-    assert run(host, datagram(family, State.ABSENT)) == (THIRD, DETOUR | CONFIRM_MARK)
+    assert run(host, datagram(family, State.ABSENT)) == (ALL, FLOOD_MARK | CONFIRM_MARK)
     host.clock.advance(0.5)
     assert run(host, datagram(family, State.ABSENT)) == (THIRD, DETOUR | HOP_MARK)
 
@@ -203,7 +203,7 @@ def test_third_host_passes_packets_on_to_the_owner_in_its_table(
     state = State.SMALL_PATH
     for packet in (segment(family, state), error(family, state), *fragments(family, state)):
         assert run(host, packet, DETOUR) == (OWNER, HOP_MARK)
-    assert run(host, datagram(family, state), DETOUR | HOP_MARK) == (OWNER, HOP_MARK)
+    assert run(host, datagram(family, state), DETOUR | HOP_MARK) == (OWNER, 0)
     assert events(host) == []
     assert run(host, segment(family, state), DETOUR | RETRANSMIT_MARK) == (OWNER, HOP_MARK)
     assert events(host) == ["RETRANSMIT_REMOTE"]

@@ -23,6 +23,7 @@ from tests.unit.gossip.scripted_pop import HTTP, ScriptedHost, ScriptedPop, even
 
 CLIENT = 5
 CLAIM_DELAY_MS = 400
+FAILURE_COUNTER = 0xE0  # XG_OWNER_LOSS
 
 
 def owned() -> tuple[ScriptedPop, list[ScriptedHost]]:
@@ -291,6 +292,32 @@ def test_client_beyond_the_check_limit_is_reset_when_it_retransmits(
     first.core.handle_event(Misses(there[1].pack(), are_repeated=True), pop.now)
     pop.run(CLAIM_DELAY_MS)
     assert reset_count(first) == 2 + first.answers(CLIENT)
+
+
+@pytest.mark.parametrize("outage_ms", range(1600, 3000, 200))
+def test_client_is_prompted_soon_after_its_tunnel_returns(outage_ms: int) -> None:
+    """The client has backed off, and sends nothing after its third retransmission."""
+    pop, (first, owner, _) = owned()
+    owner.kernel = {CLIENT: KernelView.UNCONFIRMED}
+    pop.tunnel_mtu = lambda *_: 0
+    pop.run(600)
+    retransmit_here(pop, first)
+    pop.run(outage_ms - 600)
+    assert count(first, RetransmitWanted) == 0
+    pop.tunnel_mtu = lambda *_: 1600
+    pop.run(800)
+    assert count(first, RetransmitWanted) > 0
+
+
+def test_death_of_an_unreachable_owner_continues_its_failure() -> None:
+    """A new failure would make the XDP program wait again for each client's retransmission."""
+    pop, (first, owner, _) = owned()
+    pop.tunnel_mtu = lambda *_: 0
+    pop.run(2800)
+    failure = first.owners.state(2)[1] & FAILURE_COUNTER
+    owner.runs = owner.up = False
+    pop.run(2000)
+    assert (2 in first.active(), first.owners.state(2)[1] & FAILURE_COUNTER) == (False, failure)
 
 
 def test_client_at_an_agentless_host_may_reuse_the_port_of_a_lost_session() -> None:
