@@ -37,7 +37,7 @@ class SectionDispatcher:
             **_on(wire.Forget, lambda _, message: parts.members.forget(message.host)),
             **_on(wire.Leaving, parts.failure_detector.on_leave),
             **_on(wire.Accusation, parts.failure_detector.on_accusation),
-            **_on(wire.IndirectProbe, parts.detours.on_indirect_probe),
+            **_on(wire.IndirectProbe, self._on_indirect_probe),
             **_on(wire.MulticastMissing, parts.fallback.on_multicast_missing),
             **_on(wire.PathLoss, parts.paths.on_path_loss),
             **_on(wire.Services, parts.services.on_services),
@@ -70,6 +70,10 @@ class SectionDispatcher:
         self._parts.failure_detector.on_heartbeat(delivery, beat)
         self._parts.peer_logs.on_heartbeat(delivery, beat)
         self._parts.comparer.on_heartbeat(delivery, beat)
+
+    def _on_indirect_probe(self, delivery: MemberDatagram, message: wire.IndirectProbe) -> None:
+        self._parts.detours.on_indirect_probe(delivery, message)
+        self._parts.paths.on_indirect_probe(delivery, message)
 
     def _on_members(self, delivery: MemberDatagram, members: wire.Members) -> None:
         self._parts.failure_detector.on_members(delivery, members)

@@ -3,7 +3,8 @@
 
 A sender cannot detect a blocked tunnel or a reduced MTU by itself: the gossip may arrive although
 the tunnel port is filtered, and small packets may arrive although large packets are dropped. Each
-host therefore sends path probes, and the receiver reports which probes are missing.
+host therefore sends path probes, and the receiver reports which probes are missing. That
+takes seconds, so a host whose clients wait for an owner requests the report at once.
 
 Source: RFC 8899 (packetization layer path MTU discovery). The receiver's report in the gossip
 replaces the acknowledgement of a probe.
@@ -11,17 +12,20 @@ replaces the acknowledgement of a probe.
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass, field
 
 from pyxdp_gossip.event_records import unpack_records
 from pyxdp_gossip.gossip.events import PathMtuChanged, PathProbesWanted, UnreachableReason
 from pyxdp_gossip.gossip.membership.failure_detector import FailureDetector
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
+from pyxdp_gossip.gossip.state.grace import NEVER_NS
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX, MemberTable
+from pyxdp_gossip.gossip.state.outbox import Endpoint
 from pyxdp_gossip.gossip.wire.codec import LOST_IN_SECTION
 from pyxdp_gossip.gossip.wire.header import DatagramType
-from pyxdp_gossip.gossip.wire.messages import PathLoss
+from pyxdp_gossip.gossip.wire.messages import IndirectProbe, PathLoss
 from pyxdp_gossip.units import NS_PER_MS
 
 INTERVAL_NS = 600 * NS_PER_MS  # The interval between two probes to the same host.
@@ -53,6 +57,8 @@ class Path:
             While there is a limit, the member is sent probes of several sizes.
         reported_at: when the member's latest report arrived.
         is_lossy: whether this host has reported a loss to the member.
+        requested_for: the `Member.suspect_since` for which a report was last requested.
+        requested_at: when that request was due.
     """
 
     since: int
@@ -61,6 +67,8 @@ class Path:
     limit: int | None = None
     reported_at: int = 0
     is_lossy: bool = False
+    requested_for: int | None = None
+    requested_at: int | None = None
 
 
 class PathProber:
@@ -78,6 +86,8 @@ class PathProber:
         self._paths: dict[int, Path] = {}
         self._interval_ns = INTERVAL_NS
         self._next_at = now
+        self._lead_ns = context.timing.probe_interval_ms * NS_PER_MS
+        self._requests: deque[tuple[int, Endpoint, int]] = deque()  # Each time, address and host.
 
     def resume_after_stall(self, now: int) -> None:
         """Forgets all paths after a stall, because it is unknown which probes arrived meanwhile."""
@@ -96,11 +106,12 @@ class PathProber:
             self._set_limit(member, path, None)
 
     def next_timer(self) -> int:
-        """Returns when the next probes are due, in ns."""
-        return self._next_at
+        """Returns when the next probes or the next request are due, in ns."""
+        return min(self._next_at, self._requests[0][0]) if self._requests else self._next_at
 
     def handle_timer(self, now: int) -> None:
         """Probes each member, and reports the members whose probes are missing."""
+        self._request_reports(now)
         if now < self._next_at:
             return
         peers = [member for member in self._members if member.agent_is_running]
@@ -125,6 +136,28 @@ class PathProber:
         for start in range(0, len(rows), LOST_IN_SECTION):
             part = PathLoss(tuple(rows[start : start + LOST_IN_SECTION]))
             self._outbox.put(None, DatagramType.LOG, part)
+
+    def _request_reports(self, now: int) -> None:
+        """Asks each member whose liveness probes have begun to fail whether path probes arrive."""
+        for member in map(self._members.get, self._members.unanswering):
+            path = self._paths.get(member.host) if member and not member.reported_loss else None
+            if member and member.endpoint and path and path.requested_for != member.suspect_since:
+                path.requested_for, path.requested_at = member.suspect_since, now + self._lead_ns
+                self._emit(PathProbesWanted([(member.host, True)]))
+                self._requests.append((now + self._lead_ns, member.endpoint, member.host))
+        while self._requests and now >= self._requests[0][0]:
+            _, endpoint, host = self._requests.popleft()
+            self._outbox.put(endpoint, DatagramType.MEMBERSHIP, IndirectProbe((host,)))
+
+    def on_indirect_probe(self, delivery: MemberDatagram, request: IndirectProbe) -> None:
+        """Reports a loss at once if the request names this host, and no probe has preceded it."""
+        sender, path = delivery.member.host, self._paths.get(delivery.member.host)
+        if request.is_reply or request.hosts != (self._host,) or path is None:
+            return
+        if all(delivery.now - at > INTERVAL_NS for at in path.received_at.values()):
+            # The regular reports must agree, until a probe arrives.
+            path.since, path.received_at, path.is_lossy = -NEVER_NS, {}, True
+            self._outbox.put(delivery.endpoint, DatagramType.MEMBERSHIP, PathLoss(((sender, 0),)))
 
     def on_path_probes(self, records: bytes, now: int) -> None:
         """Records the received probes, given as struct xg_event records of kind PATH."""
@@ -152,6 +185,8 @@ class PathProber:
                 if arrives == 0:
                     # The first missing probe was sent no later than one interval into the report.
                     since = covered_from + self._interval_ns
+                    if path.requested_at is not None and path.requested_at > since:
+                        since = path.requested_for or path.requested_at
                     self._detector.on_loss(member, UnreachableReason.DEAF, since, delivery.now)
                     if path.limit is None:  # Smaller probes may still get through.
                         self._emit(PathProbesWanted([(member.host, True)]))
