@@ -25,9 +25,12 @@ struct xg_frame_filter {
 	__u32 addresses_digest;
 };
 
+/* A key selects a prefix for all ports of the bitmaps, or an address for one protocol and port. */
 struct xg_frame_filter_key {
 	__u32 prefix_len;
-	__u32 family;
+	__u8 family;
+	__u8 protocol;	/* This field and the port are 0 in the key of a prefix. */
+	__u16 port;
 	__u32 address_be[4];
 };
 

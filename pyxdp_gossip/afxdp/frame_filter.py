@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import hashlib
+import socket
 from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network
@@ -11,6 +12,7 @@ from operator import index
 from typing import ClassVar, Final, Protocol
 
 from pyxdp_gossip._native.structs import codec_of
+from pyxdp_gossip.session import Service
 
 Numbers = int | Iterable[int] | None
 """One port or EtherType, several of them, or None."""
@@ -23,9 +25,12 @@ NUMBERS: Final = 1 << 16
 FILTER: Final = codec_of(
     "xg_frame_filter", "ifindex", "udp", "tcp", "ether_types", "addresses_digest"
 )
-ADDRESS_KEY: Final = codec_of("xg_frame_filter_key", "prefix_len", "family", "address_be")
+ADDRESS_KEY: Final = codec_of(
+    "xg_frame_filter_key", "prefix_len", "family", "protocol", "port", "address_be"
+)
 ICMP_ERRORS: Final = 1 << 31  # XG_FILTER_ICMP_ERRORS
 IP_ETHER_TYPES: Final = (0x0800, 0x86DD)
+PROTOCOLS: Final = {"udp": socket.IPPROTO_UDP, "tcp": socket.IPPROTO_TCP}
 MAPPED: Final = bytes(10) + b"\xff\xff"
 
 
@@ -96,6 +101,22 @@ def make_filter(
     return FrameFilter(bitmaps, address_keys, bool(icmp_errors))
 
 
+def filter_for_services(services: Iterable[Service]) -> FrameFilter:
+    """Returns the filter for exactly these services, and for the ICMP errors that quote them.
+
+    Raises:
+        ValueError: there is no service.
+    """
+    if not (wanted := set(services)):
+        raise ValueError("there is no service, so the sockets would receive nothing")
+    udp, tcp = (
+        _bitmap(name, [each.port for each in wanted if each.protocol == name])
+        for name in ("udp", "tcp")
+    )
+    keys = (_address_key(ip_network(s.vip), PROTOCOLS[s.protocol], s.port) for s in wanted)
+    return FrameFilter((udp, tcp, _bitmap("ether_type", None)), tuple(sorted(keys)), True)
+
+
 def prefixes_of(address: Addresses) -> list[IpPrefix]:
     """Returns the prefixes of the argument `address`. Raises ValueError if it is invalid."""
     if address is None:
@@ -108,10 +129,10 @@ def prefixes_of(address: Addresses) -> list[IpPrefix]:
     return prefixes
 
 
-def _address_key(prefix: IpPrefix) -> bytes:
+def _address_key(prefix: IpPrefix, protocol: int = 0, port: int = 0) -> bytes:
     packed = (MAPPED if prefix.version == 4 else b"") + prefix.network_address.packed
     free_bits = prefix.max_prefixlen - prefix.prefixlen
-    return ADDRESS_KEY.pack(32 + 128 - free_bits, prefix.version, packed)
+    return ADDRESS_KEY.pack(32 + 128 - free_bits, prefix.version, protocol, port, packed)
 
 
 def _bitmap(name: str, numbers: Numbers) -> bytes:

@@ -16,6 +16,7 @@ from scapy.layers.l2 import ARP, Dot1AD, Dot1Q, Ether
 
 import pyxdp_gossip as xg
 from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp.xsk_sockets import open_for_services
 from pyxdp_gossip.bpf import libbpf, links, mounts
 from tests.kernel.example_programs import QUEUES, running, socket_in
 from tests.kernel.namespaces import Namespace, ping
@@ -70,6 +71,13 @@ def near(pair: Pair) -> Iterator[xg.XskSocket]:
         yield sender
 
 
+def capture() -> socket.socket:
+    made = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
+    made.bind((FAR, ETH_P_ALL))
+    made.settimeout(WAIT_TIMEOUT_S)
+    return made
+
+
 def received(source: xg.XskSocket | xg.XskSockets, count: int) -> list[bytes]:
     found = [bytes(packet) for packet in islice(source.packets(WAIT_TIMEOUT_S), count)]
     assert not list(source.packets(0))
@@ -79,12 +87,6 @@ def received(source: xg.XskSocket | xg.XskSockets, count: int) -> list[bytes]:
 @pytest.mark.parametrize("mode", ["auto", "skb"])
 @pytest.mark.parametrize("icmp_errors", [False, True])
 def test_socket_gets_the_selected_frames_and_the_host_all_others(pair, near, mode, icmp_errors):
-    def capture() -> socket.socket:
-        made = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-        made.bind((FAR, ETH_P_ALL))
-        made.settimeout(WAIT_TIMEOUT_S)
-        return made
-
     far = pair.far.run(lambda: xg.XskSocket.open(FAR, mode=mode, icmp_errors=icmp_errors, **FILTER))
     selected = SELECTED + QUOTING * icmp_errors
     passed = PASSED + NOT_QUOTING + QUOTING * (not icmp_errors)
@@ -92,6 +94,32 @@ def test_socket_gets_the_selected_frames_and_the_host_all_others(pair, near, mod
         near.send(selected + passed)
         assert [host.recv(200) for _ in passed] == list(map(bytes, passed))
         assert received(far, len(selected)) == list(map(bytes, selected))
+
+
+def test_services_filter_selects_no_other_pair_of_address_and_port(pair: Pair, near) -> None:
+    services = [xg.Service.tcp(V4.dst, 80), xg.Service.udp(V6.dst, 53)]
+    services += [xg.Service.udp(f"10.10.{n // 256}.{n % 256}", 80 + n) for n in range(4094)]
+    last = IP(src=V4.src, dst="10.10.15.253")
+    selected = [ETHER / V4 / TCP(dport=80), ETHER / V6 / DNS, ETHER / last / UDP(dport=4173)]
+    selected += QUOTING
+    passed = [
+        ETHER / V4 / DNS,
+        ETHER / V4 / UDP(dport=80),
+        ETHER / V6 / TCP(dport=80),
+        ETHER / last / UDP(dport=4172),
+        TOO_BIG4 / BACK4 / UDP(sport=80, dport=9),
+        TOO_BIG6 / BACK6 / TCP(sport=80, dport=9),
+        *NOT_QUOTING,
+    ]
+    with pair.far.run(open_for_services, FAR, services) as far, pair.far.run(capture) as host:
+        near.send(selected + passed)
+        assert [host.recv(200) for _ in passed] == list(map(bytes, passed))
+        assert received(far, len(selected)) == list(map(bytes, selected))
+
+
+def test_services_filter_needs_a_service() -> None:
+    with pytest.raises(ValueError, match="no service"):
+        open_for_services(FAR, [])
 
 
 def test_filter_applies_to_all_queues(netns: Callable[[str], Namespace]) -> None:

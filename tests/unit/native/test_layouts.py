@@ -120,7 +120,7 @@ def test_value_too_large_for_its_field_is_refused(
         ("xg_client_key", "=16s2s2s4s"),
         ("xg_udp_service", "=BBBBII"),
         ("xg_frame_filter", "=I8192s8192s8192sI"),
-        ("xg_frame_filter_key", "=II16s"),
+        ("xg_frame_filter_key", "=IBBH16s"),
         ("xg_udp_filter", "=IH6s"),
         ("xg_udp_filter_key", "=IHHI16s"),
     ],
