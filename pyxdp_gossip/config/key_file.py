@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
@@ -22,6 +23,9 @@ TUNNEL_KEYS = 2
 
 The XDP program accepts two keys, because a key rotation needs both the old and the new key.
 """
+INSECURE_SECRET = hashlib.sha256(b"pyxdp-gossip insecure: known to everybody").digest()
+"""The secret of a POP that is configured without keys. The secret is public, so the cookies that
+are derived from it catch mistakes, but not attacks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +37,11 @@ class Key:
 
     def __repr__(self) -> str:
         return f"Key(id={self.id}, secret=...)"
+
+
+def secrets_of(keys: Iterable[Key]) -> list[bytes]:
+    """Returns the secrets from which the tunnel's cookies derive, with the sending one first."""
+    return [key.secret for key in keys] or [INSECURE_SECRET]
 
 
 def key_list(keys: Iterable[Key] | Key) -> list[Key]:

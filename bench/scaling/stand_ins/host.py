@@ -19,8 +19,8 @@ from pyxdp_gossip.agent.health.health import CHECK_INTERVAL_NS
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.event_records import EventKind, EventRecord
 from pyxdp_gossip.forward.control_messages import _header, path_payload, probe_payload
+from pyxdp_gossip.forward.cookie import tunnel_cookie
 from pyxdp_gossip.gossip import events
-from pyxdp_gossip.gossip.sealing import tunnel_cookie
 from pyxdp_gossip.gossip.state.outbox import Endpoint
 from pyxdp_gossip.gossip.wire.header import is_urgent
 from pyxdp_gossip.gossip.wire.messages import HostReport

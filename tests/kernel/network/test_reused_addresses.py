@@ -10,7 +10,7 @@ from scapy.layers.l2 import Ether
 
 from pyxdp_gossip.agent.network import routing
 from pyxdp_gossip.forward.control_messages import path_payload
-from pyxdp_gossip.gossip.sealing import tunnel_cookie
+from pyxdp_gossip.forward.cookie import tunnel_cookie
 from pyxdp_gossip.session import packed16
 from tests.golden.world import OWN_ADDRESS, OWN_MAC, TUNNEL_PORT
 from tests.kernel.network import routed_underlay

@@ -26,10 +26,10 @@ from pyxdp_gossip.cli.replay.state_file import state_of_config
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.errors import ConfigError
+from pyxdp_gossip.forward.cookie import tunnel_cookie
 from pyxdp_gossip.forward.quic_lb import QuicLb
 from pyxdp_gossip.forward.stats import SENTENCES, VERDICTS
 from pyxdp_gossip.forward.templates import HeaderTemplate
-from pyxdp_gossip.gossip.sealing import tunnel_cookie
 from pyxdp_gossip.session import packed16
 from tests.examples import examples
 from tests.golden.packets import OVERHEAD, Golden, encapsulated, ethernet, ip, tcp, udp

@@ -13,17 +13,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyxdp_gossip.config.host import HOST_ID_MAX
-from pyxdp_gossip.config.key_file import Key
+from pyxdp_gossip.config.key_file import INSECURE_SECRET, Key
 from pyxdp_gossip.errors import PeerError
+from pyxdp_gossip.forward.cookie import tunnel_cookie
 from pyxdp_gossip.gossip import sealing
 from pyxdp_gossip.gossip.sealing import (
     CIPHERS,
-    INSECURE_SECRET,
     SENDERS_OPEN,
     Envelope,
     ReplayGuard,
     hkdf_sha256,
-    tunnel_cookie,
 )
 from pyxdp_gossip.gossip.wire.header import HEADER, DatagramType, Header
 from pyxdp_gossip.session import packed16
