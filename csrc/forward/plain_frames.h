@@ -211,7 +211,7 @@ XG_INLINE enum xg_verdict handle_plain(const struct xg_forwarder *forwarder, str
 		return xg_local_verdict(decision);
 	if (LIKELY(decision == XG_DECIDE_STRAY)) {
 		index = xg_forward_index(forwarder, xg_meta_owner(meta));
-		return encapsulate_plain(forwarder, frame, plain, index, 0,
+		return encapsulate_plain(forwarder, frame, plain, index, forwarder->stray_mark,
 					 XG_COUNT_stray_forwarded);
 	}
 	if (!xg_forward_can_flood(forwarder))

@@ -5,6 +5,14 @@ from cpython.buffer cimport PyBUF_FORMAT, PyBUF_ND, PyBuffer_Release, PyObject_G
 from libc.string cimport strlen
 
 
+cdef extern from * nogil:
+    """
+    #define xg_load(word) __atomic_load_n(word, __ATOMIC_ACQUIRE)
+    #define xg_store(word, value) __atomic_store_n(word, value, __ATOMIC_RELEASE)
+    """
+    u32 xg_load(const u32 *word) noexcept
+    void xg_store(u32 *word, u32 value) noexcept
+
 cdef enum:
     HANDLED_MAX = 256  # The most frames for one call of a `burst_handler`.
 
@@ -18,6 +26,7 @@ cdef struct burst_handler:
     size_t (*call)(void *context, u8 *memory, size_t size, u64 *words, size_t count) noexcept nogil
     void (*split)(void *context, size_t index, frame_sink sink, void *sink_context) noexcept nogil
     void *context
+    const u32 *is_interrupted  # Another thread sets it to end the loop.
 
 
 cdef u64 *words_of(object places, Py_buffer *view, int flags) except NULL:

@@ -45,12 +45,7 @@ cdef extern from "xdp/xsk.h" nogil:
     {
         return *ring->producer - __atomic_load_n(ring->consumer, __ATOMIC_ACQUIRE);
     }
-
-    #define xg_load(word) __atomic_load_n(word, __ATOMIC_ACQUIRE)
-    #define xg_store(word, value) __atomic_store_n(word, value, __ATOMIC_RELEASE)
     """
-    u32 xg_load(const u32 *word) noexcept
-    void xg_store(u32 *word, u32 value) noexcept
     struct xdp_desc:
         u64 addr
         u32 len "len"

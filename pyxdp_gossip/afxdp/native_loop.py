@@ -26,17 +26,16 @@ class NativeLoop:
 
     def run(
         self, handler: int, places: int, capacity: int, timeout_s: float | None,
-        socket: WaitableSocket, check_tables: Callable[[], object],
+        socket: WaitableSocket, must_return: Callable[[], object],
     ) -> int:  # fmt: skip
-        """Works like `BurstLoop.run`, and periodically checks the tables and the interface."""
+        """Works like `BurstLoop.run`, and periodically checks the forwarder and the interface."""
         if not capacity:
             raise ValueError("places is empty, expected at least one (offset, length) pair")
         if math.isnan(deadline := deadline_of(timeout_s)):
             raise ValueError("timeout_s is NaN, expected seconds or None")
         is_main = threading.current_thread() is threading.main_thread()
         slice_s = SIGNAL_INTERVAL_S if is_main else CHECK_INTERVAL_S
-        while True:
-            check_tables()
+        while not must_return():
             if (now := time.monotonic()) >= self._check_at:
                 self._check_at = now + CHECK_INTERVAL_S
                 socket.check_bound()
@@ -45,3 +44,4 @@ class NativeLoop:
                 raise failures.system_error("cannot forward", -count, HINTS)
             if count or time.monotonic() >= deadline:
                 return count
+        return 0

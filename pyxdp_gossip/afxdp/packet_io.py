@@ -180,12 +180,12 @@ class PacketIo(WaitableSocket):
 
     def _run_bursts(
         self, handler: int, places: int, capacity: int, timeout_s: float | None,
-        check_tables: Callable[[], object],
+        must_return: Callable[[], object],
     ) -> int:  # fmt: skip
         """Implements `Forwarder.run`."""
         pool = self._rx_frame_pool()
         self._loop = self._loop or NativeLoop([pool], [0])
-        return self._loop.run(handler, places, capacity, timeout_s, self, check_tables)
+        return self._loop.run(handler, places, capacity, timeout_s, self, must_return)
 
     def _send_error(self, error: OSError) -> HostError:
         what = f"cannot send on {self.interface}, queue {self.queue}"

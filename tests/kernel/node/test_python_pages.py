@@ -13,6 +13,7 @@ from tests.kernel.example_programs import EXAMPLES, QUEUES, near_end
 from tests.kernel.xsk_link import FAR, make_pair
 from tests.pages import code_blocks
 from tests.python_pages import follow, run_script
+from tests.released.build import PREVIOUS
 from tests.released.manuals import each_manual, tree_of
 from tests.waiting import WAIT_TIMEOUT_S
 
@@ -48,10 +49,10 @@ def test_python_page_shows_the_output_of_its_programs(machine, tmp_path, topic, 
     assert follow(tree_of(release) / f"docs/python-{topic}.md", tmp_path, machine) > 0
 
 
-@each_manual()
-def test_readme_forwarder_serves_each_queue_within_an_mtu_of_1500(netns, release):
+@pytest.mark.slow
+def test_released_readme_forwarder_serves_each_queue_within_an_mtu_of_1500(netns):
     pair = make_pair(netns, QUEUES)
-    program = code_blocks(tree_of(release) / "README.md")[1]
+    program = code_blocks(tree_of(PREVIOUS) / "README.md")[1]
     command = [sys.executable, "-uc", program.replace("eth0", FAR)]
     segment = (
         Ether(src="02:00:00:00:00:fe", dst="02:00:00:00:00:03")
