@@ -12,6 +12,10 @@ to it once a second. Then:
 4. The connection ends when the borrower closes its sockets or dies. The agent then empties the
    array and starts its loops again.
 
+A packet that the agent has decapsulated looks new to a forwarder, which would send it to another
+host again, for ever. So the agent first tries a second slot of the array for such a packet. If the
+borrower's sockets serve a forwarder, it fills that slot with a program that passes everything.
+
 Because the borrower is the listener, an agent that starts finds it before binding any queue. A
 borrower that started first has attached its filter itself. It detaches that for the agent, and
 attaches it again once the agent has detached.
@@ -33,11 +37,13 @@ import warnings
 from enum import Enum, auto
 from typing import Final, Protocol
 
-from pyxdp_gossip.bpf import links
+from pyxdp_gossip.bpf import libbpf, links
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.errors import HostError, KernelError
 
-SLOT: Final = bytes(4)  # The key of the only element of the agent's program array.
+# The keys of the agent's program array: NEXT_FOR_ALL and NEXT_FOR_DECAPSULATED of redirect.bpf.c.
+SLOT: Final = bytes(4)
+DECAPSULATED_SLOT: Final = (1).to_bytes(4, "little")
 AGENT_WAIT_S: Final = 4.0
 RETRY_S: Final = 0.5
 # A borrower takes the hook back after this time without an agent, which would connect each second.
@@ -78,6 +84,7 @@ class Borrower:
 
     Args:
         program_fd: an XDP program that was loaded with multi-buffer support, like the agent's.
+        pass_fd: a program of the same kind that passes every frame.
         hook: the program's own attachment. With None, the constructor waits for an agent.
         is_optional: whether a missing agent causes only a warning, because the stack serves too.
 
@@ -86,16 +93,18 @@ class Borrower:
     """
 
     def __init__(
-        self, interface: str, ifindex: int, program_fd: int, hook: OwnHook | None = None,
-        *, is_optional: bool = False,
+        self, interface: str, ifindex: int, program_fd: int, pass_fd: int,
+        hook: OwnHook | None = None, *, is_optional: bool = False,
     ) -> None:  # fmt: skip
         self._interface, self._ifindex = interface, ifindex
-        self._program_fd, self._hook = program_fd, hook
+        self._program_fd, self._pass_fd, self._hook = program_fd, pass_fd, hook
+        self._serves_forwarder = False
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._connection: socket.socket | None = None
         # The descriptor of the agent's program array. The kernel empties a program array once no
         # descriptor refers to it, so the borrower keeps this one open while the agent is down.
         self._array_fd = -1
+        self._array_lock = threading.RLock()  # The garbage collector may call `close` under it.
         self._closed = threading.Event()
         try:
             # If several processes share an attached filter, only one listens at a time.
@@ -155,17 +164,32 @@ class Borrower:
         connection.settimeout(None)
         if fds:
             os.set_inheritable(fds[0], False)
-            previous, self._array_fd = self._array_fd, fds[0]
-            if previous >= 0:
-                os.close(previous)
-            program = self._program_fd.to_bytes(4, "little")
-            BpfMap("next_program", self._array_fd, 1, 4).update(SLOT, program)
+            with self._array_lock:
+                previous, self._array_fd = self._array_fd, fds[0]
+                if previous >= 0:
+                    os.close(previous)
+                self._fill_array()
         if self._hook and (fds or (message and _is_trusted(connection))):
             self._hook.release()  # An agent that refuses its queues needs the hook too.
         if not fds:
             connection.close()
             reason = message.decode(errors="replace") or "the agent closed the connection"
             raise HostError(f"{self._interface}: {reason}")
+
+    def _fill_array(self) -> None:
+        """Puts the programs into the agent's array, the filter last. The caller holds the lock."""
+        slots = libbpf.map_shape(self._array_fd).max_entries
+        array = BpfMap("next_program", self._array_fd, slots, 4)
+        if self._serves_forwarder and slots > 1:  # An agent of version 0.7.0 has one slot.
+            array.update(DECAPSULATED_SLOT, self._pass_fd.to_bytes(4, "little"))
+        array.update(SLOT, self._program_fd.to_bytes(4, "little"))
+
+    def serve_forwarder(self) -> None:
+        """Leaves the packets that an agent decapsulates to the stack, from now on."""
+        with self._array_lock:
+            self._serves_forwarder = True
+            if self._array_fd >= 0:
+                self._fill_array()
 
     def _follow(self) -> None:
         """Waits until the agent disconnects, and accepts the next agent, until `close`."""
@@ -210,7 +234,8 @@ class Borrower:
         # The garbage collector may call `close` in the borrower's thread, which cannot join itself.
         if threading.current_thread() is not self._thread:
             self._thread.join(AGENT_WAIT_S)
-        self.disown()
+        with self._array_lock:
+            self.disown()
 
     def disown(self) -> None:
         """Closes this process's descriptors.

@@ -71,6 +71,12 @@ class FrameFilter:
         _, tcp, types = self.bitmaps
         return any(tcp) or any(types[number // 8] >> number % 8 & 1 for number in IP_ETHER_TYPES)
 
+    @property
+    def selects_only_tcp(self) -> bool:
+        """Whether the filter has TCP ports and nothing else."""
+        udp, _, types = self.bitmaps
+        return not any(udp) and not any(types)
+
     def pack(self, ifindex: int) -> bytes:
         """Returns the `struct xg_frame_filter`."""
         digest = int.from_bytes(hashlib.sha256(b"".join(self.address_keys)).digest()[:4]) | 1

@@ -184,8 +184,14 @@ class PacketIo(WaitableSocket):
     ) -> int:  # fmt: skip
         """Implements `Forwarder.run`."""
         pool = self._rx_frame_pool()
-        self._loop = self._loop or NativeLoop([pool], [0])
+        if self._loop is None:
+            self._serve_forwarder()
+            self._loop = NativeLoop([pool], [0])
         return self._loop.run(handler, places, capacity, timeout_s, self, must_return)
+
+    def _serve_forwarder(self) -> None:
+        if self._path:
+            self._path.serve_forwarder()
 
     def _send_error(self, error: OSError) -> HostError:
         what = f"cannot send on {self.interface}, queue {self.queue}"

@@ -11,7 +11,7 @@ import resource
 import threading
 import time
 import weakref
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from shlex import quote
 from typing import Any, Final, Protocol
@@ -161,18 +161,29 @@ class Registration:
         return ffi.new("struct xsk_ring_prod *"), ffi.new("struct xsk_ring_cons *")
 
 
+class FrameMemory(mmap.mmap):
+    """The mapping behind a socket's `memory`.
+
+    Attributes:
+        on_forward: `Forwarder.forward_in_place` calls this function once, and then resets it.
+    """
+
+    on_forward: Callable[[], None] | None = None
+
+
 class Arena:
     """One mapping for several UMEMs of equal size, so that one view covers all of their frames."""
 
     def __init__(self, parts: int) -> None:
         self.parts = parts
-        self.mapping: mmap.mmap | None = None
+        self.mapping: FrameMemory | None = None
         self._taken = 0
 
     def take(self, length: int) -> tuple[mmap.mmap, int]:
         """Returns the mapping, and the offset of its next part of `length` bytes."""
         if self.mapping is None:
-            self.mapping = mmap.mmap(-1, self.parts * length, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+            flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
+            self.mapping = FrameMemory(-1, self.parts * length, flags)
             with contextlib.suppress(OSError):  # Huge pages are optional.
                 self.mapping.madvise(mmap.MADV_HUGEPAGE)
         offset, self._taken = self._taken, self._taken + length

@@ -8,7 +8,13 @@ from collections.abc import Sequence
 from enum import Enum, auto
 from typing import Final
 
-from pyxdp_gossip.afxdp.borrower import AGENT_WAIT_S, SLOT, BorrowerConnection, Proof
+from pyxdp_gossip.afxdp.borrower import (
+    AGENT_WAIT_S,
+    DECAPSULATED_SLOT,
+    SLOT,
+    BorrowerConnection,
+    Proof,
+)
 from pyxdp_gossip.bpf import links
 from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.loops.xsk_loops import STEP_S, XskLoops
@@ -141,7 +147,8 @@ class XskControl:
             return Loan.UNCHANGED
         self._borrower.close()
         self._borrower = None
-        self._maps.by_name[next_program.NAME].delete(SLOT)
+        for slot in (SLOT, DECAPSULATED_SLOT):
+            self._maps.by_name[next_program.NAME].delete(slot)
         if self._lend(uplink) is not Loan.LENT and self.is_wanted:
             self.start(is_stepwise=True)
         return Loan.RETURNED
