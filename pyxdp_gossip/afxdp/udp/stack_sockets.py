@@ -27,6 +27,8 @@ SOCKETS_MAX: Final = 256
 # (unres_qlen_bytes). The kernel doubles this size, so it takes 20 dead neighbours to fill it.
 SEND_BUFFER: Final = 2 << 20
 IP_PKTINFO, IPV6_TRANSPARENT = 8, 75  # These are from linux/in.h and linux/in6.h.
+# With IP_MULTICAST_ALL or IPV6_MULTICAST_ALL, a wildcard socket gets the groups of other sockets.
+MULTICAST_ALL: Final = {4: (socket.IPPROTO_IP, 49), 6: (socket.IPPROTO_IPV6, 29)}
 WILDCARDS: Final[dict[int, IpAddress]] = {4: IPv4Address(0), 6: IPv6Address(0)}
 BIND_HINTS: Final = {
     errno.EADDRINUSE: "another socket has this port: `ss -lunp` shows its program",
@@ -45,16 +47,33 @@ def broadcasts_of(link: netlink.Link) -> list[IpPrefix]:
     return [*own, ip_network("255.255.255.255")]
 
 
+def other_local_prefixes(link: netlink.Link, own: Sequence[IpPrefix]) -> list[IpPrefix]:
+    """Returns the host's addresses and local routes that an interface can receive, except `own`."""
+    if link.vrf:  # The local table belongs to the default VRF.
+        return []
+    found = (route.prefix for route in local_routes() if not route.is_broadcast)
+    return [
+        prefix
+        for prefix in dict.fromkeys(found)
+        if not (prefix.is_loopback or prefix.is_link_local or prefix.is_multicast or prefix in own)
+    ]
+
+
 class StackSockets:
     """The non-blocking sockets of one port.
 
     Args:
         prefixes: the unicast addresses to serve.
         broadcasts: the broadcast addresses to serve.
+        others: the host's other addresses, if the port is for all local addresses. Each IP version
+            then has a wildcard socket. If another socket prevents that, it has one for each of
+            `prefixes`, and for each of these addresses that is free.
         is_shared: whether other processes bind the same addresses, for the other queues.
 
     Attributes:
         sockets: all sockets.
+        prefixes: the destinations whose datagrams AF_XDP may take.
+        wildcards: the IP versions in which the sockets serve every other local address too.
         senders: the descriptors that send for IPv4 and for IPv6, or -1.
         refusal: the reason why the port could not be bound, or None. The sockets are then raw ones
             that only send, because AF_XDP can still receive.
@@ -70,6 +89,7 @@ class StackSockets:
         prefixes: Sequence[IpPrefix],
         broadcasts: Sequence[IpPrefix] = (),
         *,
+        others: Sequence[IpPrefix] | None = None,
         is_shared: bool,
     ) -> None:
         self._link, self._port, self._is_shared = link, port, is_shared
@@ -77,22 +97,68 @@ class StackSockets:
         self._by_address: dict[IpAddress, socket.socket] = {}
         self.sockets: list[socket.socket] = []
         self.refusal: KernelError | None = None
+        self.prefixes = [*prefixes, *(others or ()), *broadcasts]
+        self.wildcards: list[int] = []
         with ExitStack() as undo:
             undo.callback(self.close)
-            four, six = ([prefix for prefix in prefixes if prefix.version == n] for n in (4, 6))
+            four, six = _by_version(prefixes)
             try:
-                self.senders = self._bind_all(four, broadcasts), self._bind_all(six, ())
+                if others is None:
+                    self.senders = self._bind_all(four, broadcasts), self._bind_all(six, ())
+                else:
+                    other4, other6 = _by_version(others)
+                    self.senders = (
+                        self._bind_local(4, four, other4, broadcasts),
+                        self._bind_local(6, six, other6, ()),
+                    )
             except KernelError as error:
                 if error.code not in (errno.EADDRINUSE, errno.EACCES):
                     raise
                 self.close()
-                self.refusal, self.sockets, self._by_address = error, [], {}
+                self.refusal, self.sockets, self._by_address, self.wildcards = error, [], {}, []
+                four, six = _by_version([p for p in self.prefixes if p not in broadcasts])
                 try:
                     self.senders = self._open_raw(four), self._open_raw(six)
                 except OSError:
                     raise error from None
             undo.pop_all()
         _all.add(self)
+
+    def _bind_local(
+        self, version: int, own: Sequence[IpPrefix], others: Sequence[IpPrefix],
+        broadcasts: Sequence[IpPrefix],
+    ) -> int:  # fmt: skip
+        """Binds all local addresses of one IP version, and returns a descriptor to send with."""
+        try:
+            sender = self._bind(WILDCARDS[version])
+        except KernelError as error:
+            if error.code == errno.EAFNOSUPPORT:  # The kernel has no IPv6.
+                return -1
+            if error.code != errno.EADDRINUSE:
+                raise
+            # Another server has the port of some address, as systemd-resolved has 127.0.0.53:53.
+            sender = self._bind_all(own, broadcasts)
+            senders = [sender, *map(self._bind_if_free, others)]
+            if (sender := next((fd for fd in senders if fd >= 0), -1)) < 0 and others:
+                raise
+        else:
+            self.wildcards.append(version)
+        return sender
+
+    def _bind_if_free(self, prefix: IpPrefix) -> int:
+        """Binds a prefix, or leaves it to the host and returns -1."""
+        count = len(self.sockets)
+        try:
+            return self._bind_all([prefix], ())
+        except KernelError as error:
+            if error.code != errno.EADDRINUSE:
+                raise
+        for sock in self.sockets[count:]:
+            sock.close()
+        del self.sockets[count:]
+        self._by_address = {at: sock for at, sock in self._by_address.items() if sock.fileno() >= 0}
+        self.prefixes.remove(prefix)
+        return -1
 
     def _bind_all(self, prefixes: Sequence[IpPrefix], broadcasts: Sequence[IpPrefix]) -> int:
         """Binds the addresses of one IP version, and returns a descriptor to send with."""
@@ -111,21 +177,26 @@ class StackSockets:
         if address.version == 6 and address.is_link_local:
             device = self._link.index
         try:
-            if not device and (shared := self._on_other_uplink(address)):
-                self.sockets.append(shared.dup())
-            else:
-                kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
-                self.sockets.append(opened := socket.socket(family_of(address), kind))
-                _set_options(opened)
-                opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, self._is_shared)
-                if device := device or self._link.vrf:
-                    bind_to_device(opened, device)
-                opened.bind((str(address), self._port))
+            shared = None if device else self._on_other_uplink(address)
+            self.sockets.append(shared.dup() if shared else self._open(address, device))
         except OSError as error:
             what = f"cannot bind UDP port {self._port} of {address}"
             raise failures.system_error(what, error.errno or errno.EINVAL, BIND_HINTS) from None
         self._by_address[address] = self.sockets[-1]
         return self.sockets[-1].fileno()
+
+    def _open(self, address: IpAddress, device: int) -> socket.socket:
+        with ExitStack() as undo:
+            kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
+            opened = undo.enter_context(socket.socket(family_of(address), kind))
+            _set_options(opened)
+            opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, self._is_shared)
+            opened.setsockopt(*MULTICAST_ALL[address.version], 0)
+            if device := device or self._link.vrf:
+                bind_to_device(opened, device)
+            opened.bind((str(address), self._port))
+            undo.pop_all()
+        return opened
 
     def _open_raw(self, prefixes: Sequence[IpPrefix]) -> int:
         if not prefixes:
@@ -157,6 +228,10 @@ class StackSockets:
 
 
 _all: weakref.WeakSet[StackSockets] = weakref.WeakSet()
+
+
+def _by_version(prefixes: Sequence[IpPrefix]) -> list[list[IpPrefix]]:
+    return [[prefix for prefix in prefixes if prefix.version == version] for version in (4, 6)]
 
 
 def report_destinations(opened: socket.socket) -> None:

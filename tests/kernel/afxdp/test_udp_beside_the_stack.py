@@ -9,7 +9,7 @@ import socket
 import struct
 import threading
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 
 import pytest
@@ -19,6 +19,7 @@ from scapy.layers.l2 import Dot1Q, Ether
 
 import pyxdp_gossip as xg
 from tests.kernel.afxdp import udp_link as net
+from tests.kernel.afxdp.udp_endpoint import Endpoint
 from tests.kernel.namespaces import connect
 from tests.kernel.xsk_link import FAR
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
@@ -69,6 +70,86 @@ def test_port_that_another_socket_has_is_served_with_a_warning(link, version):
         other.bind(("", PORT))
         with pytest.warns(RuntimeWarning, match="ss -lunp"), opened(link) as server:
             assert exchange(server) == expected
+
+
+def add_vip(link, address):
+    link.server.ip("link set lo up")
+    link.server.ip(f"addr add {address} dev lo" + " nodad" * (":" in address))
+    wait_for(lambda: address in link.server.ip("route show table all type local"), "the route")
+
+
+def to_vip(address):
+    frame = net.request(net.REMOTE[6 if ":" in address else 4], PORT, b"?")
+    frame.payload.dst = address
+    return frame
+
+
+def assert_serves(link, server, address):
+    link.send(to_vip(address))
+    datagram = one_of(server)
+    datagram.reply(b"!")
+    assert datagram.destination == (address, PORT)
+    assert [Ether(frame).payload.src for frame in link.sent_by_server()] == [address]
+
+
+@pytest.mark.parametrize("vip", ["198.51.100.1", "2001:db8:100::1"])
+def test_default_address_serves_a_vip_on_lo_through_af_xdp(link, vip):
+    add_vip(link, vip)
+    with opened(link) as server:
+        assert_serves(link, server, vip)
+    assert link.through_stack()[0] == 0
+
+
+@pytest.mark.parametrize("vip", ["198.51.100.1", "2001:db8:100::1"])
+def test_default_address_serves_a_vip_only_once_the_host_has_it(link, vip):
+    with opened(link) as server:
+        link.send(to_vip(vip))
+        assert_serves(link, server, net.SERVER[4])
+        add_vip(link, vip)
+        assert_serves(link, server, vip)
+
+
+@pytest.mark.parametrize("vip", ["198.51.100.1", "2001:db8:100::1"])
+def test_wildcard_endpoint_receives_for_a_vip_that_is_added_later(link, vip):
+    with closing(Endpoint(link)) as endpoint:
+        add_vip(link, vip)
+        for _ in range(8):  # The later datagrams have a lease.
+            link.send(to_vip(vip))
+            assert endpoint.receive()[0] == b"?"
+
+
+def test_default_address_needs_no_address_on_the_interface(link):
+    link.server.ip(f"addr flush dev {FAR}")
+    add_vip(link, "198.51.100.1")
+    with opened(link) as server, ordinary(link) as client:
+        link.send(to_vip("198.51.100.1"))
+        assert one_of(server).destination[0] == "198.51.100.1"
+        client.bind(("127.0.0.1", 0))
+        server.send_to(b"!", client.getsockname())
+        assert client.recv(9) == b"!"
+
+
+@pytest.mark.parametrize("taken", ["127.0.0.53", "198.51.100.2"])
+def test_default_address_leaves_another_servers_address_to_it(link, taken):
+    for vip in ("198.51.100.1", "198.51.100.2"):
+        add_vip(link, vip)
+    with ordinary(link) as other:
+        other.bind((taken, PORT))
+        with opened(link) as server:
+            for address in (net.SERVER[4], net.SERVER[6], "198.51.100.1"):
+                assert_serves(link, server, address)
+            link.send(to_vip("198.51.100.2"))
+            assert (other.recv(9) if taken == "198.51.100.2" else one_of(server).payload) == b"?"
+
+
+def test_constructor_serves_an_ip_version_that_only_a_vip_has(link):
+    link.server.ip(f"-4 addr flush dev {FAR}")
+    add_vip(link, "198.51.100.1")
+    with link.server.run(
+        lambda: xg.UdpSocket(xg.XskSockets.open(FAR, udp=PORT), PORT, [])
+    ) as server:
+        link.send(to_vip("198.51.100.1"))
+        assert one_of(server).destination[0] == "198.51.100.1"
 
 
 def test_port_is_reserved_while_it_is_open(link):

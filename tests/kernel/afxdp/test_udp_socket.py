@@ -227,7 +227,7 @@ def test_send_to_reaches_a_host_that_has_never_sent(pair, server, version):
         server.send_to(b"hello", ("192.0.2.1" if version == 4 else "2001:db8::1", 9))
 
 
-@pytest.mark.parametrize("address", [None, "10.9.0.7", ["10.9.0.0/28", "fd09::/64"]])
+@pytest.mark.parametrize("address", ["10.9.0.7", ["10.9.0.0/28", "fd09::/64"]])
 def test_the_same_port_of_another_address_stays_with_the_host(pair, address):
     pair.far.ip("addr add 10.9.0.53/32 dev lo")
     with (
