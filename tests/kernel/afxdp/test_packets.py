@@ -297,13 +297,14 @@ def attached(pair: Pair) -> str | None:
     return pair.far.run(lambda: links.attached_mode(netlink.link(FAR).index))
 
 
-def test_socket_for_one_of_several_queues_warns(netns: Callable[[str], Namespace]) -> None:
+def test_socket_needs_a_choice_among_several_queues(netns: Callable[[str], Namespace]) -> None:
     pair = make_pair(netns, 2)
-    with pytest.warns(RuntimeWarning, match=f"{FAR} has 2 RX queues.*XskSockets.open"):
-        opened(pair.far, FAR).close()
+    with pytest.raises(xg.HostError, match=f"{FAR} has 2 RX queues.*XskSockets.open"):
+        opened(pair.far, FAR)
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         opened(pair.far, FAR, queue=1).close()
+        opened(pair.far, FAR, receive=False).close()
     with pytest.raises(xg.HostError, match=r"no such queue.* 0\.\.1"):
         opened(pair.far, FAR, queue=2)
     assert attached(pair) is None, "the program goes if no socket can be made"

@@ -263,6 +263,13 @@ def test_added_queue_that_the_caller_left_out_warns(virtio):
         far_end(virtio, queues=range(3)).close()
 
 
+def test_added_queues_refuse_a_single_socket_without_a_queue(virtio):
+    virtio.far.exec(f"ethtool -L {FAR} rx 1")
+    with pytest.raises(xg.HostError, match=r"4 RX queues.*XskSockets"):
+        virtio.far.run(lambda: xg.XskSocket.open(FAR, udp=53))
+    assert "xdp" not in virtio.far.ip(f"link show {FAR}")
+
+
 def test_added_queue_warns_if_packet_sockets_are_forbidden(virtio, monkeypatch):
     monkeypatch.setattr(socket, "AF_PACKET", socket.AF_UNSPEC)
     with pytest.warns(RuntimeWarning, match="can only receive"), far_end(virtio) as far:
