@@ -7,7 +7,7 @@ import signal
 import socket
 from array import array
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from ipaddress import ip_address
 
 import pytest
@@ -16,7 +16,10 @@ from scapy.layers.l2 import Ether
 
 import pyxdp_gossip as xg
 from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp.frame_filter import make_filter
 from pyxdp_gossip.afxdp.xsk_sockets import open_for_services
+from pyxdp_gossip.bpf import libbpf, mounts
+from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.gossip.sealing import tunnel_cookie
 from pyxdp_gossip.session import packed16
 from tests.kernel import nodes
@@ -162,3 +165,18 @@ def test_returned_syn_does_not_circle_through_a_tcp_filter(pop: Pop) -> None:
     wait_for(is_returned, "the peer's template")
     wait_for(lambda: pop.has_reached_stack(frame), "the returned SYN")
     assert not list(sockets.packets(0))
+
+
+def test_decapsulated_packet_reaches_the_operators_next_program(pop: Pop) -> None:
+    program = pop.enter_context(closing(libbpf.BpfObject("xsk_filter")))
+    wanted = make_filter(443, None, None, None)
+    index = pop.host.namespace.run(netlink.link, DEVICE).index
+    program.maps["filter"].update(bytes(4), wanted.pack(index))
+    pin = mounts.ensure_bpffs(mounts.BPFFS) / f"{pop.host.namespace.name}-next"
+    assert lib.bpf_obj_pin(program.program_fd("xg_to_socket"), bytes(pin)) == 0
+    pop.callback(pin.unlink)
+    pop.host.tables["dataplane"] |= {"plane": "xdp", "next_program": str(pin)}
+    nodes.configure(pop.host)
+    pop.host.start_synced()
+    sockets = pop.open(lambda: xg.XskSockets.open(DEVICE, xskmap=program.maps["xsks"]))
+    assert pop.receiver_of(sockets, DATAGRAM, is_tunnelled=True) == "sockets"
