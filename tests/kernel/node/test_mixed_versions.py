@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import pyxdp_gossip as xg
+from pyxdp_gossip.afxdp.xsk_sockets import open_for_services
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.commands import run_command, start_command
@@ -66,6 +67,17 @@ def library_user(host: AgentHost, tree: Path, name: str) -> Iterator[subprocess.
 def test_library_uses_an_agent_of_the_other_version(hosts, client_tree, name):
     with library_user(hosts[0], client_tree, name) as program, nodes.running(hosts[1]):
         program.wait()
+
+
+@pytest.mark.usefixtures("agent")
+def test_forwarders_sockets_borrow_from_an_agent_of_either_version(hosts):
+    one, two = hosts
+    with (
+        socket_in(two.namespace, two.address) as client,
+        one.namespace.run(open_for_services, DEVICE, [xg.Service.udp(one.address, 53)]) as sockets,
+    ):
+        client.sendto(b"question", (one.address, 53))
+        assert bytes(next(sockets.packets(WAIT_TIMEOUT_S))).endswith(b"question")
 
 
 def test_udp_socket_borrows_from_an_agent_of_the_other_version(hosts, client_tree):
