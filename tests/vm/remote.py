@@ -87,12 +87,19 @@ def take_nic(mac: str) -> None:
 
 
 @call
-def start_agent(config: str, key: str, prelude: str = "") -> None:
-    """Starts the agent after the statements of `prelude`, without waiting. Call `ready` to wait."""
+def configure(config: str, key: str) -> str:
+    """Writes the agent's configuration and key, and returns the configuration's path."""
     CONFIG.write_text(config)
     key_file = FOLDER / "gossip.key"
     key_file.touch(0o600)
     key_file.write_text(f"1 {base64.b64encode(bytes.fromhex(key)).decode()}\n")
+    return str(CONFIG)
+
+
+@call
+def start_agent(config: str, key: str, prelude: str = "") -> None:
+    """Starts the agent after the statements of `prelude`, without waiting. Call `ready` to wait."""
+    configure(config, key)
     READY.unlink(missing_ok=True)
     main = f"{prelude}\nimport runpy; runpy.run_module('pyxdp_gossip', run_name='__main__')"
     words = ["-c", main, "run", "--config", str(CONFIG), "--ready-file", str(READY)]

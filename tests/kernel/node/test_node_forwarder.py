@@ -4,7 +4,6 @@
 import socket
 from array import array
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
@@ -115,9 +114,11 @@ def test_wrong_calls_are_refused(hosts):
         config = node.config
     node = xg.Node(replace(config, dataplane=replace(config.dataplane, encapsulation="vxlan")))
     hosts[0].namespace.run(node.start)
-    with ExitStack() as stack, pytest.raises(xg.ConfigError, match='by "vxlan"'):
-        stack.callback(node.stop, stay_attached=False)
-        node.forwarder()
+    try:
+        with pytest.raises(xg.ConfigError, match='by "vxlan"'):
+            node.forwarder()
+    finally:
+        node.stop(stay_attached=False)
     table = xg.SessionTable(4, sessions=1)
     with pytest.raises(ValueError, match="name an interface"):
         xg.Forwarder.build(1, [OWN_SERVICE], table, templates={}).open_sockets()

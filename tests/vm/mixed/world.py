@@ -67,8 +67,8 @@ class Pop:
         else:
             self._servers.pop(host).stop(15)
 
-    def spawn_agent(self, prelude=""):
-        """Starts the guest's agent with `mode = "zero-copy"`, after the statements of `prelude`."""
+    def agent_files(self):
+        """Returns the guest's configuration, which has `mode = "zero-copy"`, and its key."""
         tables = {
             "host": {"id": GUEST, "interface": DEVICE},
             "gossip": {"group": GROUP, "key_file": "/run/gossip.key", "preset": "loopback"},
@@ -78,7 +78,11 @@ class Pop:
             "service": SETTINGS["service"],
         }
         key = base64.b64decode((self.box.folder / "gossip.key").read_text().split()[1])
-        self.guest.ask("start_agent", config=to_toml(tables), key=key.hex(), prelude=prelude)
+        return {"config": to_toml(tables), "key": key.hex()}
+
+    def spawn_agent(self, prelude=""):
+        """Starts the guest's agent after the statements of `prelude`."""
+        self.guest.ask("start_agent", **self.agent_files(), prelude=prelude)
 
     def wait_for_agent(self):
         """Waits until the guest's agent has joined, and returns whether it has zero-copy loops."""
