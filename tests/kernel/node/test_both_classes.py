@@ -41,7 +41,10 @@ def node(request, hosts):
 def test_methods_have_the_same_signatures(pair):
     for name in METHODS.split():
         one, other = (getattr(kind, name) for kind in pair)
-        assert inspect.signature(one) == inspect.signature(other)
+        expected = str(inspect.signature(one))
+        if name == "drain":  # Only a RemoteNode's drain is persistent by default.
+            expected = expected.replace("= False", "= True")
+        assert str(inspect.signature(other)) == expected
         assert inspect.iscoroutinefunction(one) == inspect.iscoroutinefunction(other)
 
 
