@@ -7,10 +7,12 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final
 
 from pyxdp_gossip.api.event_log import decode
-from pyxdp_gossip.api.events import EventQueue
+from pyxdp_gossip.api.events import EventQueue, EventsLost, NodeEvent
+from pyxdp_gossip.api.members import MemberChanged, MemberState, Synced
 from pyxdp_gossip.control.client import TIMEOUT_S
 from pyxdp_gossip.errors import GossipError
 
@@ -21,7 +23,7 @@ BATCH_S: Final = 0.05
 
 
 class EventFeed:
-    """Fills `queue` from a thread until that queue is closed. It begins with the next event.
+    """Fills `queue` from a thread until that queue is closed. It begins with the active members.
 
     Args:
         request: sends a request to the agent. It is a weak reference, so that the thread does not
@@ -35,6 +37,8 @@ class EventFeed:
         self._request = request
         self._process = os.getpid()
         self._cursor: dict[str, Any] = {}
+        self._active: dict[int, MemberChanged] = {}  # The last change of each active member.
+        self._unconfirmed: set[int] = set()  # Only an earlier agent has reported these members.
         self.queue = EventQueue()
         self._read()
         threading.Thread(target=self._run, name="xg-events", daemon=True).start()
@@ -63,6 +67,26 @@ class EventFeed:
             return
         # With a cursor, the agent waits for an event, so the node's own timeout may be too short.
         reply = request("events", TIMEOUT_S if self._cursor else None, **self._cursor)
+        if reply["log"] != self._cursor.get("log"):
+            self._unconfirmed = set(self._active)
         self._cursor = {"log": reply["log"], "position": reply["position"]}
-        for event in filter(None, map(decode, reply["events"])):
-            self.queue.put(event)
+        events = list(filter(None, map(decode, reply["events"])))
+        for event in events:
+            if isinstance(event, Synced):
+                self._report_departures()
+            self._put(event)
+        if events and isinstance(events[0], EventsLost):  # The lost events may include `Synced`.
+            self._report_departures()
+
+    def _report_departures(self) -> None:
+        """Reports the members that the new agent has not found during its join."""
+        for host in sorted(self._unconfirmed):
+            self._put(replace(self._active[host], state=MemberState.LEFT))
+
+    def _put(self, event: NodeEvent) -> None:
+        if isinstance(event, MemberChanged):
+            self._unconfirmed.discard(event.host)
+            self._active[event.host] = event
+            if not event.state.active:
+                del self._active[event.host]
+        self.queue.put(event)

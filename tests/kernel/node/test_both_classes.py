@@ -7,6 +7,7 @@ import select
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from ipaddress import ip_address
 
 import pytest
@@ -57,6 +58,9 @@ def test_members_events_status_and_a_drain(node, hosts):
         assert (joined.host, joined.address) == (2, ip_address(hosts[1].address))
         nodes.wait_for_state(node, 2, xg.MemberState.ALIVE)
         status = node.status()
+        assert status["members"][0]["tunnel_port"] == joined.tunnel_port
+        with xg.RemoteNode(hosts[0].config) as late:
+            assert late.events().next_event() == replace(joined, state=xg.MemberState.ALIVE)
         for kind, value in [
             (xg.Status, status),
             (MemberStatus, status["members"][0]),
