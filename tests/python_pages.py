@@ -28,6 +28,8 @@ FILE_NAME: Final = re.compile(r"# (\w+\.(?:py|toml))\n")
 VARYING: Final = re.compile(
     r"timestamp='\S+'|[\d,]+ per second|[\d.]+ ns|passed in .*|192\.0\.2\.2:\d+"
 )
+# A `Node` logs this at no fixed point of the output, because its page runs it without a server.
+NO_LISTENER: Final = re.compile(r"^problem host=1 .* code='no_listener' .*\n", re.MULTILINE)
 INTERRUPT: Final = "^C"
 ANY_LINES: Final = "..."
 
@@ -70,6 +72,8 @@ class Command:
         assert self._process.stdout is not None
         while line := self._process.stdout.readline():
             self._printed.append(line)
+            if NO_LISTENER.match(line):
+                continue
             if not may_skip or VARYING.sub("", line) == expected:
                 break
         if VARYING.sub("", line) != expected:
@@ -89,7 +93,7 @@ class Command:
             self._process.send_signal(signal.SIGINT)
         rest, _ = self._process.communicate()
         if not self.is_server:  # An interrupted server may print a traceback, or its last log.
-            assert (self._process.returncode, rest) == (0, ""), self._typed
+            assert (self._process.returncode, NO_LISTENER.sub("", rest)) == (0, ""), self._typed
 
     def kill(self) -> None:
         """Ends the command if a failure has left it running."""

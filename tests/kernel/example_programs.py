@@ -45,11 +45,12 @@ def start(namespace: Namespace, *words: str, python: str = sys.executable) -> su
 
 @contextmanager
 def running(
-    namespace: Namespace, *words: str, python: str = sys.executable
+    namespace: Namespace, *words: str, python: str = sys.executable, may_log: tuple[str, ...] = ()
 ) -> Iterator[subprocess.Popen[str]]:
     """Runs an example during the block, then interrupts it and asserts a clean exit.
 
-    The example's first line of output shows that it is ready.
+    The example's first line of output shows that it is ready. Each line on standard error must
+    contain one of the texts of `may_log`.
     """
     process = start(namespace, *words, python=python)
     try:
@@ -57,7 +58,8 @@ def running(
     finally:
         process.send_signal(signal.SIGINT)
         _, errors = process.communicate()
-    assert (process.returncode, errors) == (0, "")
+    unexpected = [line for line in errors.splitlines() if not any(map(line.count, may_log))]
+    assert (process.returncode, unexpected) == (0, [])
 
 
 def ipv4(number: int, protocol: int = 17) -> bytes:
@@ -154,7 +156,12 @@ def serve_through_proxy(hosts: nodes.Pair, python: str = sys.executable) -> None
     with nodes.running(two) as other, backend, socket_in(one.namespace, "127.0.0.1", port) as echo:
         threading.Thread(target=echo_all, args=(echo,), daemon=True).start()
         words = ("proxy.py", str(one.config), "198.51.100.1:443", f"127.0.0.1:{port}")
-        with running(one.namespace, *words, python=python) as proxy, ExitStack() as stack:
+        # The host's TCP service has no server, and Ctrl-C ends the proxy while it has clients.
+        may_log = ("no program listens on tcp", "leaving with sessions")
+        with (
+            running(one.namespace, *words, python=python, may_log=may_log) as proxy,
+            ExitStack() as stack,
+        ):
             assert proxy.stdout is not None
             assert proxy.stdout.readline() == "ready\n", "the program's output is its own"
             clients = [

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests which loggers `log=` accepts, and that a node prints nothing without one."""
+"""Tests which loggers `log=` accepts, and what a node prints without one."""
 
 from __future__ import annotations
 
@@ -44,7 +44,8 @@ def test_structlog_logger_is_used_directly() -> None:
     assert lines == [{"event": "member state changed", "other": 4, "log_level": "warning"}]
 
 
-def test_nothing_is_printed_if_logging_is_not_configured() -> None:
-    code = "from pyxdp_gossip.log.adapter import log_of; log_of(None).error('unheard')"
+def test_only_warnings_and_errors_are_printed_without_a_configuration() -> None:
+    code = "from pyxdp_gossip.log.adapter import log_of; log = log_of(None); "
+    code += "log.info('one'); log.warning('two'); log.error('three')"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert (done.stdout, done.stderr) == ("", "")
+    assert (done.stdout, done.stderr) == ("", "two\nthree\n")
