@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that a node logs only to where its program directs the log."""
+"""Tests that a node logs to where its program directs the log, and never fails silently."""
 
 from __future__ import annotations
 
@@ -48,7 +48,8 @@ def test_node_never_logs_to_standard_output(
     assert done.stdout == "data\n"
     lines = done.stderr.splitlines()
     if name is None:
-        assert lines == []
+        # The test's host has no proxy, and a veth that loses packets.
+        assert all(line.startswith(("packets lost ", "problem ")) for line in lines)
     else:
         assert f"{name}: synced host=1" in [line[: len(name) + 15] for line in lines]
         assert all(line.startswith(f"{name}: ") for line in lines)
@@ -66,3 +67,57 @@ def test_failure_to_list_tcp_sockets_is_logged_and_the_node_starts(
     monkeypatch.setattr(ProgramReports, "read_sockets", refuse)
     with nodes.running(host):
         assert caplog.text.count(refused) == 1
+
+
+FAILING = """
+import asyncio, contextlib, sys
+import pyxdp_gossip as xg
+from pyxdp_gossip.agent.agent import Agent
+from pyxdp_gossip.control.handlers import RequestHandlers
+
+def fail(agent):
+    raise OSError("it broke")
+
+def use():
+    Agent.run_once = fail
+    node.wait()
+    {then}
+
+async def use_in_asyncio():
+    async with node:
+        use()
+
+node = xg.Node(sys.argv[1])
+if sys.argv[2] == "async with":
+    asyncio.run(use_in_asyncio())
+else:
+    with node:
+        use()
+"""
+CAUGHT = "with contextlib.suppress(OSError): "
+
+
+@pytest.mark.parametrize(
+    ("block", "then", "raised"),
+    [
+        ("with", "", "OSError: it broke"),
+        ("async with", "", "OSError: it broke"),
+        ("with", "raise KeyError(1)", "KeyError: 1"),
+        full("async with", "raise KeyError(1)", "KeyError: 1"),
+        ("with", "node.failure", None),
+        ("with", CAUGHT + "node.members()", None),
+        full("with", CAUGHT + "node.wait_synced()", None),
+        # Another process gets this error, and the program does not.
+        ("with", CAUGHT + "RequestHandlers(node, node._runner)({'do': 'status'})", "it broke"),
+    ],
+)
+def test_failure_is_printed_and_reaches_the_program_once(
+    host: AgentHost, block: str, then: str, raised: str | None
+) -> None:
+    command = [sys.executable, "-c", FAILING.format(then=then), str(host.config), block]
+    done = host.namespace.run(
+        lambda: subprocess.run(command, capture_output=True, text=True, check=False)
+    )
+    assert 'text="the node has stopped' in done.stderr
+    assert done.returncode == (1 if raised else 0), done.stderr
+    assert not raised or done.stderr.endswith(f"{raised}\n")
