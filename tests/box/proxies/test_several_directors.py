@@ -2,6 +2,8 @@
 """Tests the set-up of examples/README.md with several directors, and an agent on each backend."""
 
 import re
+import subprocess
+import sys
 import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -13,6 +15,7 @@ from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.distance import Distance
 from tests.box.proxies.director import Director, backends_of, prepare_site
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
 from tools.paths import ROOT
 
 DIRECTORS, BACKENDS, CLIENTS = (1, 2), (3, 4, 5), 60
@@ -29,6 +32,7 @@ def start_agents(box):
         settings = init_settings(hand_off=False)
         settings["host"] |= documented["host"] | {"address": address}
         settings["gossip"]["members"] = sorted(set(addresses.values()) - {address})
+        settings["dataplane"] |= documented["dataplane"]
         box.agent(host).spawn(settings | {"service": documented["service"]})
     for host in BACKENDS:
         box.agent(host).wait_ready()
@@ -77,3 +81,26 @@ def test_connections_survive_changes_of_directors_and_backends(make_box, has_age
         assert status["problems"] == status["warnings"] == []
     else:
         assert sum(broken) > 0
+
+
+def test_drain_command_alone_drains_a_backend(make_box):
+    def wait_for_takers(host, takers):
+        wait_for(lambda: box.status(host)["services"][0]["takers"] == takers, "the takers")
+
+    box = make_box(hosts=5, multicast=False)
+    prepare_site(box, DIRECTORS)
+    box.set_next_hops([1])
+    start_agents(box)
+    with Director(box, host=1, backends=[3, 4]) as director:  # Backend 5 gets no clients.
+        older = director.connect(CLIENTS)
+        assert set(older.values()) == {3, 4}
+        wait_for_takers(3, [4, 5])
+        drain = [sys.executable, "-m", "pyxdp_gossip", "drain", "--config", box.agent(3).config]
+        subprocess.run(drain, check=True, timeout=WAIT_TIMEOUT_S)
+        wait_for_takers(4, [5])
+        newer = director.connect(CLIENTS)
+        assert set(newer.values()) == {4, 5}
+        assert backends_of(older | newer) == older | newer
+        box.stop_proxy(4)
+        wait_for_takers(3, [5])
+        assert set(director.connect(CLIENTS).values()) == {5}
