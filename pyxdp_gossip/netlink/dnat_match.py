@@ -91,15 +91,15 @@ def parse_rule(family: int, expressions: bytes) -> DnatMatch | None:
     if family in FAMILIES.values():
         match = match.narrowed("families", family, family)
     field, register, mask = None, None, b""  # These describe the last load.
-    for name, values in _expressions(expressions):
-        if _translates(name, values):
+    for name, values in expressions_of(expressions):
+        if translates(name, values):
             return match
         is_loaded = values.get(REGISTER) == register
         if name in ("cmp", "range"):
             if field and is_loaded and (bounds := _bounds(values, field[1], mask)):
                 match = match.narrowed(field[0], *bounds)
-        elif name == "bitwise" and is_loaded and not mask and _is_mask(values):
-            register, mask = values[BITWISE_DREG], _data(values, BITWISE_MASK)
+        elif name == "bitwise" and is_loaded and not mask and is_mask(values):
+            register, mask = values[BITWISE_DREG], data_of(values, BITWISE_MASK)
         elif name == "match" and (layout := XT_PORTS.get(string(values.get(XT_NAME)))):
             first, last, inverted = layout.unpack_from(values[XT_INFO])
             match = match if inverted & XT_INV_DSTPT else match.narrowed("ports", first, last)
@@ -108,41 +108,44 @@ def parse_rule(family: int, expressions: bytes) -> DnatMatch | None:
     return None
 
 
-def _expressions(packed: bytes) -> Iterator[tuple[str, Values]]:
+def expressions_of(packed: bytes) -> Iterator[tuple[str, Values]]:
+    """Yields the name and the attributes of each expression of a rule."""
     for _, element in attributes(memoryview(packed), 0):
         values = values_of(element, 0)
         yield string(values.get(EXPR_NAME)), nested(values.get(EXPR_DATA))
 
 
-def _translates(name: str, values: Values) -> bool:
+def translates(name: str, values: Values) -> bool:
+    """Returns whether an expression may translate a destination."""
     if name == "target":
         return string(values.get(XT_NAME)) not in OTHER_TARGETS
-    return name == "redir" or (name == "nat" and _number(values, NAT_TYPE) != SNAT)
+    return name == "redir" or (name == "nat" and number_of(values, NAT_TYPE) != SNAT)
 
 
 def _field(name: str, values: Values, match: DnatMatch) -> Field | None:
     """Returns the field that an expression loads, if it is one of `DnatMatch`."""
     if name == "meta":
-        return META_FIELDS.get(_number(values, META_KEY))
+        return META_FIELDS.get(number_of(values, META_KEY))
     if name != "payload":
         return None
-    place = _number(values, PAYLOAD_BASE), _number(values, PAYLOAD_OFFSET)
+    place = number_of(values, PAYLOAD_BASE), number_of(values, PAYLOAD_OFFSET)
     family = match.families.start if len(match.families) == 1 else 0
     return PAYLOAD_FIELDS.get((family, *place)) or PAYLOAD_FIELDS.get((0, *place))
 
 
-def _is_mask(values: Values) -> bool:
-    return BITWISE_MASK in values and not any(_data(values, BITWISE_XOR))
+def is_mask(values: Values) -> bool:
+    """Returns whether a bitwise expression only clears bits."""
+    return BITWISE_MASK in values and not any(data_of(values, BITWISE_XOR))
 
 
 def _bounds(values: Values, size: int, mask: bytes) -> tuple[int, int] | None:
     """Returns bounds on the values that pass a comparison, which may cover only a prefix."""
-    operator, operand = _number(values, OPERATOR), _data(values, OPERAND)
+    operator, operand = number_of(values, OPERATOR), data_of(values, OPERAND)
     if max(len(operand), len(mask)) > size or (mask and (operator != EQUAL or RANGE_END in values)):
         return None
     highest = (1 << 8 * size) - 1
     first = int.from_bytes(operand.ljust(size, b"\0"))
-    last = int.from_bytes((_data(values, RANGE_END) or operand).ljust(size, b"\xff"))
+    last = int.from_bytes((data_of(values, RANGE_END) or operand).ljust(size, b"\xff"))
     if operator == EQUAL:
         return first, last | (highest ^ int.from_bytes(mask.ljust(size, b"\xff")))
     if operator in AT_MOST:
@@ -150,9 +153,11 @@ def _bounds(values: Values, size: int, mask: bytes) -> tuple[int, int] | None:
     return (first, highest) if operator in AT_LEAST else None
 
 
-def _number(values: Values, kind: int) -> int:
+def number_of(values: Values, kind: int) -> int:
+    """Returns an integer attribute, or 0 if it is missing."""
     return int.from_bytes(values.get(kind, b""))
 
 
-def _data(values: Values, kind: int) -> bytes:
+def data_of(values: Values, kind: int) -> bytes:
+    """Returns the constant in a nested attribute, which is empty if that is missing."""
     return nested(values.get(kind)).get(DATA_VALUE, b"")
