@@ -108,19 +108,20 @@ class Announcing:
             return
         if before and not config:
             routes_of(before.config.table)  # Refuse now if the withdrawal's query would fail.
+        uplinks = self._config.host.uplinks
         # The imports are deferred because they load the asyncio and ssl modules.
         if config:
             from pyxdp_gossip.announce.announcer import Announcer
 
             self._warn_of_foreign_routes(config.table)
             self._checker = self._announcer = Announcer(
-                config, wanted, self._vrf, self._log, previous
+                config, wanted, self._vrf, self._log, previous, uplinks
             )
             record_table(self._config, config.table)
         elif any(map(CHECKS_ONLY.target, wanted)):
             from pyxdp_gossip.announce.checker import Checker
 
-            self._checker = Checker(CHECKS_ONLY, wanted, self._vrf, self._log, previous)
+            self._checker = Checker(CHECKS_ONLY, wanted, self._vrf, self._log, previous, uplinks)
             self._announcer = None
         else:
             self._checker = self._announcer = None

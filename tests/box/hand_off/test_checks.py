@@ -164,3 +164,20 @@ def test_a_late_syn_ack_of_the_first_taker_still_opens_the_connection(make_box, 
         counts = clients.finish()
     assert counts.delayed
     assert not counts.failed
+
+
+def test_tcp_check_follows_a_rule_that_is_only_in_prerouting(make_box):
+    pop, port, action = Pop(make_box(hosts=2)), 8000, f"dnat to {names.VIP4}:80"
+    for host in pop.box.host_ids:
+        pop.box.shell(host, RULES.format(nat=f"iifname eth0 tcp dport {port} {action}", drop=""))
+    pop.box.port = port
+    pop.start_agents(service=[service(port)], announce={"table": 7946, "check": "tcp"})
+    pop.wait_all_offer()
+    pop.box.set_next_hops([1])
+    assert set(pop.connect(20).served_by) == {"1"}
+    pop.box.stop_proxy(1)
+    pop.wait_takers(2, [])
+    assert set(pop.connect(20).served_by) == {"2"}
+    pop.box.start_proxy(1)
+    pop.wait_all_offer()
+    assert set(pop.connect(20).served_by) == {"1"}
