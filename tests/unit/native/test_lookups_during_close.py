@@ -14,7 +14,7 @@ import pyxdp_gossip as xg
 from pyxdp_gossip._native import table_file
 from tests.numbered import OWNER, fill, key
 
-SESSIONS, ROUNDS = 100_000, 5
+SESSIONS, ROUNDS, THREADS = 100_000, 5, 4
 KEYS = b"".join(key(4, number) for number in range(SESSIONS))
 Lookup = Callable[[xg.SessionTable], bool]
 LOOKUPS: dict[str, Lookup] = {
@@ -43,14 +43,15 @@ def is_right_during(action: Callable[[], object], lookup: Lookup, table: xg.Sess
                     return False
         return True
 
-    with ThreadPoolExecutor(1) as thread:
-        is_right = thread.submit(look_up)
+    # After a growth, one thread moves the table while the others are in a lookup.
+    with ThreadPoolExecutor(THREADS) as threads:
+        results = [threads.submit(look_up) for _ in range(THREADS)]
         has_begun.wait()
         try:
             action()
         finally:
             is_done.set()
-        return is_right.result()
+        return all(result.result() for result in results)
 
 
 @pytest.mark.parametrize("has_file", [False, True])
