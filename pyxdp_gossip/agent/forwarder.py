@@ -3,7 +3,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from pyxdp_gossip._native import SessionTable
 from pyxdp_gossip.agent.agent import Agent
@@ -11,7 +14,10 @@ from pyxdp_gossip.agent.thread import AgentThread
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.forward.forwarder import Forwarder, both_tables, pack_services
-from pyxdp_gossip.session import Services, services_of
+from pyxdp_gossip.session import Service, Services, services_of
+
+if TYPE_CHECKING:
+    from pyxdp_gossip.afxdp.xsk_sockets import XskSockets
 
 
 class NodeForwarder(Forwarder):
@@ -60,6 +66,25 @@ class NodeForwarder(Forwarder):
         made._send_to_agents(agent.dataplane.uplinks[0].link.vlan or 0)
         runner.forwarders.add(made)
         return made
+
+    def _note_sockets(self, sockets: XskSockets, services: Iterable[Service]) -> None:
+        """Notifies the XDP program of the services that the sockets take, until they close."""
+        runner, taken = self._runner, frozenset(services)
+
+        def add(agent: Agent) -> None:
+            agent.dataplane.set_forwarded(agent.dataplane.forwarded | taken)
+
+        def remove(agent: Agent) -> None:
+            agent.dataplane.set_forwarded(agent.dataplane.forwarded - taken)
+
+        def on_close() -> None:
+            if not runner.stopping:
+                with suppress(RuntimeError):  # The node has stopped meanwhile.
+                    runner.post(remove)
+
+        runner.call(add)
+        if path := sockets[0]._path:
+            path.on_exit(on_close)
 
     def _default_interface(self) -> str:
         uplink, *others = self._agent.dataplane.uplinks

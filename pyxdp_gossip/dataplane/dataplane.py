@@ -60,6 +60,7 @@ class Dataplane:
         growth: The growth of a session table that is in progress, or None.
         gone_vips: The VIPs whose sessions this host does not claim, because they are not local.
         failing: The UDP services whose clients this host releases, because their check fails.
+        forwarded: The services for which a program's forwarder has opened sockets.
 
     Raises:
         HostError: A privilege, kernel feature, interface or file system is missing.
@@ -85,6 +86,7 @@ class Dataplane:
             self.growth: TableGrowth | None = None
             self.gone_vips = gone_vips(self.maps.services)
             self.failing: frozenset[Service] = frozenset()
+            self.forwarded: frozenset[Service] = frozenset()
             self.attachments = Attachments(settings, self.maps, adoption.flood_group)
             maps, uplinks = self.maps, self.uplinks
             addresses = {adopted.host: adopted.address for adopted in adoption.hosts}
@@ -276,7 +278,8 @@ class Dataplane:
         for start in range(0, len(added), SLOTS_PER_STEP):
             self.maps.clear_counters(added[start : start + SLOTS_PER_STEP])
             pause()
-        write_services(self.maps.services, settings.by_slot, self.gone_vips, self.failing, pause)
+        states = self.gone_vips, self.failing, self.forwarded
+        write_services(self.maps.services, settings.by_slot, *states, pause)
         self.maps.outcomes.drop_marks(
             {before[service] for service in before if service not in slots}
         )
@@ -285,7 +288,13 @@ class Dataplane:
     def set_unusable(self, gone_vips: frozenset[Address], failing: frozenset[Service]) -> None:
         """Sets the attributes of these names, so that the services' strays are refused."""
         self.gone_vips, self.failing = gone_vips, failing
-        write_services(self.maps.services, self.settings.by_slot, gone_vips, failing)
+        self.set_forwarded(self.forwarded)
+
+    def set_forwarded(self, services: frozenset[Service]) -> None:
+        """Sets the services whose SYNs go to a forwarder when the XDP program passes them."""
+        self.forwarded = services
+        states = self.gone_vips, self.failing, services
+        write_services(self.maps.services, self.settings.by_slot, *states)
 
     def begin_growth(self, family: int, buckets: int) -> None:
         """Starts to enlarge a session table. Call `continue_growth` until it returns True."""

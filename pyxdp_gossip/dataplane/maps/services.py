@@ -11,6 +11,7 @@ from typing import Final
 
 from pyxdp_gossip._native import (
     FLAG_CHECK_FAILS,
+    FLAG_HAS_FORWARDER,
     FLAG_VIP_GONE,
     SERVICE_TABLE_ENTRIES,
     ServiceStruct,
@@ -48,6 +49,7 @@ def write_services(
     services: Mapping[int, Service],
     gone: Collection[Address] = (),
     failing: Collection[Service] = (),
+    forwarded: Collection[Service] = (),
     pause: Callable[[], None] = lambda: None,
 ) -> None:
     """Makes the shared array hold exactly these services. Unchanged services are never disturbed.
@@ -57,12 +59,14 @@ def write_services(
         services: Maps each slot to its service.
         gone: The VIPs that are no longer local addresses.
         failing: The UDP services whose health check fails.
+        forwarded: The services for which a program's forwarder has opened sockets.
         pause: Is called repeatedly before the array changes.
     """
     rows = []
     for row in ServiceStruct.iter_unpack(pack_services(dict(sorted(services.items())))):
         service = services[row.slot]
         state = FLAG_VIP_GONE * (service.vip in gone) | FLAG_CHECK_FAILS * (service in failing)
+        state |= FLAG_HAS_FORWARDER * (service in forwarded)
         rows.append(row._replace(flags=row.flags | state).pack())
         pause()
     sync_service_table(array, b"".join(rows))

@@ -118,6 +118,25 @@ def test_connections_move_between_directors_which_never_select_each_other(make_b
         assert backends_of(clients) == clients
 
 
+@pytest.mark.slow
+def test_director_does_not_take_a_connection_for_its_own(make_box):
+    """Its XDP program sees the whole handshake before the backend has announced the connection."""
+    box = make_box(hosts=3)
+    box.set_next_hops([1])
+    box.start_agent(2, init_settings())
+    director = start_director(box, 1, init_settings())
+    with ExitStack() as stack:
+        box.freeze_agent(2)
+        clients = connect(box, stack)
+        director.stop(signal.SIGKILL)
+        assert backends_of(clients) == dict.fromkeys(clients, 2)
+        box.thaw_agent(2)
+        start_director(box, 1, init_settings())
+        box.start_agent(3, init_settings())
+        box.kill_host(2)
+        assert backends_of(clients) == dict.fromkeys(clients)
+
+
 @pytest.mark.needs
 def test_director_has_at_most_40_lines():
     assert len(DIRECTOR.read_text().splitlines()) <= 40

@@ -5,6 +5,7 @@ import socket
 from array import array
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from itertools import count
 
 import pytest
 from scapy.layers.inet import ICMP, IP, TCP
@@ -105,6 +106,23 @@ def test_sockets_get_the_icmp_errors_of_the_forwarders_services(hosts):
                 return forwarder.counters()["icmp_forwarded"]
 
             assert wait_for(forwarded, "the error") == 1
+
+
+def test_syns_count_as_accepted_here_only_while_no_forwarder_takes_them(hosts):
+    def verdict_after_syn(port):
+        for flags, sequence in ("S", 1), ("A", 2):
+            segment = TCP(sport=port, dport=80, flags=flags, seq=sequence)
+            frame = bytes(Ether(dst=own_mac.hex(":")) / IP(src=CLIENT, dst=VIP) / segment)
+            before = node.stats()
+            hosts[0].test_run(frame)
+        return "known" if node.stats().since(before).passed_known else "miss"
+
+    own_mac, ports = hosts[0].namespace.run(netlink.link, DEVICE).mac, count(40000)
+    with running(hosts[0]) as node:
+        assert verdict_after_syn(next(ports)) == "known"
+        with hosts[0].namespace.run(node.forwarder().open_sockets):
+            assert verdict_after_syn(next(ports)) == "miss"
+        wait_for(lambda: verdict_after_syn(next(ports)) == "known", "the sockets' end")
 
 
 def test_wrong_calls_are_refused(hosts):
