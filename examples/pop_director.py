@@ -19,7 +19,6 @@ places = memoryview(array("Q", bytes(16 * BURST)))
 tables = {8: xg.SessionTable(4, sessions=BURST), 24: xg.SessionTable(6, sessions=BURST)}
 with xg.Node(sys.argv[1]) as node:
     node.drain()  # This keeps other directors from selecting this host.
-    node.change_hand_off(False)  # Otherwise the agent would select the backends.
     known, chosen = node.forwarder(), node.forwarder(*tables.values())
     with known.open_sockets() as sockets:
         print("ready", flush=True)
@@ -29,6 +28,10 @@ with xg.Node(sys.argv[1]) as node:
                 keys = {key for _, key in known.remaining() if key and backends}
                 for key in keys:
                     tables[len(key)].put(key, choose(key, backends))
+                for at in range(0, 2 * count, 2):  # `forward_in_place` cannot cut a long segment.
+                    if pieces := chosen.fragments(sockets.memory[places[at] :][: places[at + 1]]):
+                        sockets.send(pieces)
+                        places[at + 1] = 0
                 sent = chosen.forward_in_place(sockets.memory, places[: 2 * count])
                 for key in keys:  # The backend announces the connection, so no entry must stay.
                     tables[len(key)].remove(key)

@@ -42,7 +42,8 @@
  * to a handshake. Unlike with XG_SERVICE_CONNECTIONS, no connection is handed off. */
 #define XG_SERVICE_DETECTS_QUIC 0x20
 #define XG_SERVICE_CHECK_FAILS 0x40	/* The health check of this UDP service fails. */
-/* A program's forwarder takes what is passed to the stack, so this host accepts no such SYN. */
+/* A program's forwarder takes what is passed to the stack, and selects each new connection's host.
+ * So this host neither accepts a SYN from the router, nor hands it off. */
 #define XG_SERVICE_HAS_FORWARDER 0x80
 
 #define XG_SERVICE_MAY_BE_QUIC (XG_SERVICE_CONNECTIONS | XG_SERVICE_DETECTS_QUIC)

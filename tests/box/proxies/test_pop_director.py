@@ -99,9 +99,10 @@ def test_director_follows_the_members(make_box, ipv6, settings):
         box.kill_host(3)
         wait_for_state(box, 1, 3, "dead")
         assert set(connect(box, stack).values()) == {4}
-        assert backends_of(clients) == {
-            client: None if host == 3 else host for client, host in clients.items()
-        }
+        kept = {client: host for client, host in clients.items() if host == 2}
+        assert backends_of(kept) == kept
+        lost = [next(iter(drained)), next(iter(moved))]  # Each reset takes a retransmission.
+        assert backends_of(lost) == dict.fromkeys(lost)
 
 
 @pytest.mark.slow
@@ -109,6 +110,7 @@ def test_connections_move_between_directors_which_never_select_each_other(make_b
     box = make_box(hosts=4)
     box.start_agents([3, 4], init_settings())
     for host in 1, 2:
+        box.stop_proxy(host)
         start_director(box, host, init_settings())
     box.set_next_hops([1])
     with ExitStack() as stack:
@@ -116,6 +118,9 @@ def test_connections_move_between_directors_which_never_select_each_other(make_b
         assert set(clients.values()) == {3, 4}
         box.set_next_hops([2])
         assert backends_of(clients) == clients
+    box.stop_proxy(3)  # This host reports the same problem later than the directors would have.
+    wait_for(lambda: "no_listener" in str(box.status(3)["problems"]), "the control", poll_s=0.2)
+    assert "no_listener" not in str(box.status(1)["problems"])
 
 
 @pytest.mark.slow
@@ -127,7 +132,7 @@ def test_director_does_not_take_a_connection_for_its_own(make_box):
     director = start_director(box, 1, init_settings())
     with ExitStack() as stack:
         box.freeze_agent(2)
-        clients = connect(box, stack)
+        clients = connect(box, stack, 3)
         director.stop(signal.SIGKILL)
         assert backends_of(clients) == dict.fromkeys(clients, 2)
         box.thaw_agent(2)
@@ -143,10 +148,15 @@ def test_director_has_at_most_40_lines():
 
 
 def test_agent_serves_what_the_readme_forwarder_sends(make_box):
-    box = make_box(hosts=2)
+    """The hand-off would select host 3, because host 2 is draining."""
+    box, settings = make_box(hosts=3), init_settings()
     box.set_next_hops([1])
-    box.start_agent(2)
-    box.agent(1).configure()
+    box.stop_proxy(1)
+    box.start_agent(2, init_settings(hand_off=False))
+    box.start_agent(3, settings)
+    with RemoteNode(box.agent(2).config) as node:
+        node.drain()
+    box.agent(1).configure(settings)
     client = HTTPConnection(box.vip, box.port, WAIT_TIMEOUT_S, source_address=("", 51000))
     program = code_blocks(ROOT / "README.md")[1]
     for shown, used in {
