@@ -6,6 +6,9 @@ hook has already decided its destination (nf_nat_inet_fn()). So this module runs
 SYN of which only the uplink and the destination are known. If the result depends on anything else,
 such as the client's address, there is none. Unlike `dnat_match.py`, it never widens a condition.
 
+The host's own connection to that target also skips the routing of incoming packets and the forward
+hook. So a target is only returned if neither of them can drop the clients' packets.
+
 The attributes' numbers are from linux/netfilter/nf_tables.h.
 """
 
@@ -19,17 +22,36 @@ from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from ipaddress import ip_address
+from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
 
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink import dnat_match as nft
-from pyxdp_gossip.netlink.conntrack import FAMILY, NETLINK_NETFILTER
+from pyxdp_gossip.netlink.conntrack import FAMILY, HEADERS, NETLINK_NETFILTER
 from pyxdp_gossip.netlink.dnat_match import Values, data_of, number_of
-from pyxdp_gossip.netlink.interfaces import first_address, index_of
-from pyxdp_gossip.netlink.messages import build_request, nested, pack_attributes, string, u32
-from pyxdp_gossip.netlink.nat_rules import Chain, dnat_tables, ruleset_version
-from pyxdp_gossip.netlink.socket import NetlinkError, query
+from pyxdp_gossip.netlink.interfaces import first_address, index_of, link
+from pyxdp_gossip.netlink.messages import (
+    build_request,
+    nested,
+    pack_attributes,
+    string,
+    u32,
+    values_of,
+)
+from pyxdp_gossip.netlink.nat_rules import (
+    ALL_CHAINS,
+    CHAIN_HOOK,
+    CHAIN_USE,
+    CHAINS_MAX,
+    HOOK_NUMBER,
+    LEGACY_TABLES,
+    Chain,
+    dnat_tables,
+    ruleset_version,
+)
+from pyxdp_gossip.netlink.routes import local_addresses
+from pyxdp_gossip.netlink.socket import HEADER, NetlinkError, query, query_all
 from pyxdp_gossip.session import Address, Service
 
 GETSETELEM: Final = 10 << 8 | 13  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETSETELEM
@@ -40,6 +62,7 @@ NAT_FAMILY, NAT_ADDRESS, NAT_PORT, NAT_FLAGS, REDIRECT_PORT, XT_REVISION = 2, 3,
 CONTINUE, JUMP, GOTO, RETURN = -1, -3, -4, -5
 MAPS_ADDRESS, MAPS_PORT, SHIFTS = 0x01, 0x02, 0x60  # NF_NAT_RANGE_*; SHIFTS has OFFSET and NETMAP.
 INET: Final = 1  # NFPROTO_INET
+CHAIN_POLICY, FORWARD, ACCEPT = 5, 2, 1  # NFTA_CHAIN_POLICY, NF_INET_FORWARD, NF_ACCEPT
 IFNAMSIZ: Final = 16
 COMPARISONS: Final = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
 # These are the flags, the first address and the first port of struct nf_nat_range, and of
@@ -78,20 +101,41 @@ class DnatTargets:
         self._uplinks = uplinks
         self._version: object = None
         self._bases: Sequence[Chain] = ()
+        self._filtered: set[int] = set()  # These families may drop a forwarded packet.
         self._chains: dict[Chain, list[Rule]] = {}
         self._found: dict[tuple[Service, str], Destination | None] = {}
 
     def target(self, service: Service) -> tuple[Address, int] | None:
-        """Returns where a TCP service's clients go, or None if the rules do not show that."""
-        for uplink in self._uplinks:
-            with suppress(HostError, OSError):  # The caller asks again at its next check.
-                if found := self._destination(service, uplink):
-                    return found.address or first_address(uplink, service.vip.version), found.port
+        """Returns where a TCP service's clients go, or None if they may not arrive there."""
+        with suppress(HostError, OSError):  # The caller asks again at its next check.
+            found = [(one, to) for one in self._uplinks if (to := self._destination(service, one))]
+            if found and all(self._delivers(uplink, to.address) for uplink, to in found):
+                uplink, to = found[0]
+                return to.address or first_address(uplink, service.vip.version), to.port
         return None
+
+    def _delivers(self, uplink: str, address: Address | None) -> bool:
+        """Returns whether the uplink's packets reach an address. Settings are read at each call."""
+        if address is None:
+            return True
+        if address.is_unspecified:  # Only connect() treats it as a loopback address.
+            return False
+        interface = link(uplink)
+        if address.is_loopback:  # IPv6 has no such setting, and always drops these packets.
+            return address.version == 4 and any(_switches(4, interface.name, "route_localnet"))
+        if local_addresses([address], interface.vrf):
+            return True
+        # The replies arrive on another interface, so the uplink's own switch is not enough.
+        return (
+            all(_switches(address.version, interface.name, "forwarding"))
+            and self._filtered.isdisjoint((INET, nft.FAMILIES[address.version]))
+            and not _has_legacy_tables(address.version)
+        )
 
     def _destination(self, service: Service, uplink: str) -> Destination | None:
         if (version := ruleset_version()) != self._version:
             self._bases, rules = dnat_tables()
+            self._filtered = _forward_filters() if self._bases else set()
             self._version, self._chains, self._found = version, {}, {}
             for chain, packed in rules:
                 self._chains.setdefault(chain, []).append(list(nft.expressions_of(packed)))
@@ -230,6 +274,32 @@ class Syn:
             return Result.UNKNOWN
         is_redirect = name in ("redir", "REDIRECT")
         return Destination(None if is_redirect else ip_address(address), int.from_bytes(port[:2]))
+
+
+def _switches(version: int, interface: str, name: str) -> list[bool]:
+    """Returns a sysctl's value for all interfaces, and its value for this one."""
+    folder = Path(f"/proc/sys/net/ipv{version}/conf")
+    return [int((folder / scope / name).read_text()) != 0 for scope in ("all", interface)]
+
+
+def _forward_filters() -> set[int]:
+    """Returns the families with a chain at the forward hook that has a rule or drops by policy."""
+    messages = query_all(ALL_CHAINS, NETLINK_NETFILTER, CHAINS_MAX + 1)
+    if len(messages) > CHAINS_MAX:
+        return {INET}
+    chains = ((message[HEADER.size], values_of(message, HEADERS)) for message in messages)
+    return {
+        family
+        for family, chain in chains
+        if number_of(nested(chain.get(CHAIN_HOOK)), HOOK_NUMBER) == FORWARD
+        and (number_of(chain, CHAIN_USE) or number_of(chain, CHAIN_POLICY) != ACCEPT)
+    }
+
+
+def _has_legacy_tables(version: int) -> bool:
+    """Returns whether iptables-legacy has any table. An nftables dump omits its chains."""
+    names = Path("/proc/thread-self/net", LEGACY_TABLES[version == 6])
+    return names.exists() and bool(names.read_text())
 
 
 def _compare(values: Values, loaded: bytes | None) -> bool | None:

@@ -3,6 +3,7 @@
 
 import subprocess
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -54,16 +55,28 @@ IPTABLES = {
 Find = Callable[[str, str, Service], str | None]
 
 
+def set_switch(host: Namespace, name: str, value: int) -> None:
+    host.run(lambda: Path("/proc/sys/net", name).write_text(str(value)))
+
+
 @pytest.fixture
-def find(netns: Callable[[str], Namespace]) -> Find:
+def host(netns: Callable[[str], Namespace]) -> Namespace:
+    host = netns("host")
+    host.ip("link add eth0 type veth peer name eth1")
+    host.ip("address add 10.8.0.11/24 dev eth0")
+    for version in 4, 6:
+        set_switch(host, f"ipv{version}/conf/all/forwarding", 1)
+    return host
+
+
+@pytest.fixture
+def find(host: Namespace) -> Find:
     def load_and_find(command: str, rules: str, service: Service) -> str | None:
         host.run(lambda: subprocess.run(command.split(), input=rules, text=True, check=True))
         found = host.run(lambda: targets.target(service))
         return format_endpoint(*found) if found else None
 
-    host, targets = netns("host"), DnatTargets(["eth0"])
-    host.ip("link add eth0 type veth peer name eth1")
-    host.ip("address add 10.8.0.11/24 dev eth0")
+    targets = DnatTargets(["eth0"])
     return load_and_find
 
 
@@ -71,6 +84,53 @@ def test_targets_of_native_rules(find: Find) -> None:
     assert {rule: find("nft -f -", TABLE.format(rule), WEB) for rule in NFT} == NFT
     rule = "jump web; ip6 daddr 2001:db8::1 tcp dport 80 dnat ip6 to [2001:db8::2]:82"
     assert find("nft -f -", TABLE.format(rule), SIX) == "[2001:db8::2]:82"
+
+
+@pytest.mark.parametrize("scope", ["all", "eth0"])
+@pytest.mark.parametrize("service", [WEB, SIX], ids=["ipv4", "ipv6"])
+def test_container_needs_forwarding(
+    host: Namespace, find: Find, service: Service, scope: str
+) -> None:
+    rules = TABLE.format("jump web; tcp dport 80 dnat ip6 to [2001:db8::2]:82")
+    assert find("nft -f -", rules, service)
+    set_switch(host, f"ipv{service.vip.version}/conf/{scope}/forwarding", 0)
+    assert find("true", "", service) is None  # The ruleset has not changed.
+
+
+def test_container_needs_a_forward_hook_that_cannot_drop(find: Find) -> None:
+    rules = TABLE.format(f"tcp dport 80 {TO}")
+    other = "table {} f {{ chain c {{ type filter hook {} priority 0; {}; }}; }}"
+    cases = {
+        ("ip", "forward", "policy accept"): THERE,
+        ("ip", "forward", "policy drop"): None,
+        ("inet", "forward", "policy drop"): None,
+        ("ip", "forward", "policy accept; tcp dport 81 drop"): None,
+        ("ip6", "forward", "policy drop"): THERE,
+        ("ip", "input", "policy drop"): THERE,
+    }
+    assert {case: find("nft -f -", rules + other.format(*case), WEB) for case in cases} == cases
+
+
+@pytest.mark.parametrize("scope", ["all", "eth0"])
+def test_loopback_target_needs_route_localnet(host: Namespace, find: Find, scope: str) -> None:
+    rules = TABLE.format("tcp dport 80 dnat ip to 127.0.0.1:81; tcp dport 80 dnat ip6 to [::1]:81")
+    assert find("nft -f -", rules, WEB) is None
+    set_switch(host, f"ipv4/conf/{scope}/route_localnet", 1)
+    assert find("true", "", WEB) == "127.0.0.1:81"
+    assert find("true", "", SIX) is None
+    assert find("nft -f -", TABLE.format("tcp dport 80 dnat ip to 0.0.0.0:81"), WEB) is None
+
+
+@pytest.mark.parametrize("action", ["redirect to 81", "dnat ip to 10.8.0.11:81"])
+def test_local_target_needs_no_forwarding(host: Namespace, find: Find, action: str) -> None:
+    set_switch(host, "ipv4/conf/all/forwarding", 0)
+    assert find("nft -f -", TABLE.format(f"tcp dport 80 {action}"), WEB) == "10.8.0.11:81"
+
+
+@pytest.mark.slow
+def test_container_behind_a_legacy_filter(find: Find) -> None:
+    assert find("nft -f -", TABLE.format(f"tcp dport 80 {TO}"), WEB) == THERE
+    assert find("iptables-legacy -P FORWARD DROP", "", WEB) is None
 
 
 @pytest.mark.slow
