@@ -44,8 +44,10 @@ from pyxdp_gossip.netlink.nat_rules import (
     CHAIN_HOOK,
     CHAIN_USE,
     CHAINS_MAX,
+    GETTABLE,
     HOOK_NUMBER,
     LEGACY_TABLES,
+    TABLE_NAME,
     Chain,
     dnat_tables,
     ruleset_version,
@@ -63,6 +65,7 @@ CONTINUE, JUMP, GOTO, RETURN = -1, -3, -4, -5
 MAPS_ADDRESS, MAPS_PORT, SHIFTS = 0x01, 0x02, 0x60  # NF_NAT_RANGE_*; SHIFTS has OFFSET and NETMAP.
 INET: Final = 1  # NFPROTO_INET
 CHAIN_POLICY, FORWARD, ACCEPT = 5, 2, 1  # NFTA_CHAIN_POLICY, NF_INET_FORWARD, NF_ACCEPT
+TABLE_FLAGS, DORMANT = 2, 1  # NFTA_TABLE_FLAGS, NFT_TABLE_F_DORMANT
 IFNAMSIZ: Final = 16
 COMPARISONS: Final = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
 # These are the flags, the first address and the first port of struct nf_nat_range, and of
@@ -134,7 +137,8 @@ class DnatTargets:
 
     def _destination(self, service: Service, uplink: str) -> Destination | None:
         if (version := ruleset_version()) != self._version:
-            self._bases, rules = dnat_tables()
+            bases, rules = dnat_tables()
+            self._bases = [base for base in bases if not _is_dormant(base)]
             self._filtered = _forward_filters() if self._bases else set()
             self._version, self._chains, self._found = version, {}, {}
             for chain, packed in rules:
@@ -274,6 +278,14 @@ class Syn:
             return Result.UNKNOWN
         is_redirect = name in ("redir", "REDIRECT")
         return Destination(None if is_redirect else ip_address(address), int.from_bytes(port[:2]))
+
+
+def _is_dormant(chain: Chain) -> bool:
+    """Returns whether a chain's table is switched off. A dump still shows the chain's hook."""
+    family, table, _name = chain
+    request = build_request(GETTABLE, 0, FAMILY.pack(family), {TABLE_NAME: table})
+    values = values_of(query(request, NETLINK_NETFILTER), HEADERS)
+    return bool(number_of(values, TABLE_FLAGS) & DORMANT)
 
 
 def _switches(version: int, interface: str, name: str) -> list[bool]:

@@ -140,3 +140,8 @@ def test_targets_of_iptables_rules(find: Find) -> None:
     assert found == IPTABLES
     rule = "-p tcp --dport 80 -j DNAT --to-destination [2001:db8::2]:82"
     assert find("ip6tables-nft-restore", table.format(rule), SIX) == "[2001:db8::2]:82"
+
+
+def test_dormant_table_has_no_target(find: Find) -> None:
+    rules = TABLE.format("tcp dport 80 redirect to 81").replace("t {", "t { flags dormant;", 1)
+    assert find("nft -f -", rules, WEB) is None
