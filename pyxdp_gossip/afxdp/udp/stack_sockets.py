@@ -6,8 +6,8 @@ from __future__ import annotations
 import errno
 import socket
 import weakref
-from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Final
 
@@ -66,8 +66,8 @@ class StackSockets:
         prefixes: the unicast addresses to serve.
         broadcasts: the broadcast addresses to serve.
         others: the host's other addresses, if the port is for all local addresses. Each IP version
-            then has a wildcard socket. If another socket prevents that, it has one for each of
-            `prefixes`, and for each of these addresses that is free.
+            then has a wildcard socket beside those of `prefixes`. If another socket prevents that,
+            it has one for each of these addresses that is free.
         is_shared: whether other processes bind the same addresses, for the other queues.
 
     Attributes:
@@ -143,6 +143,9 @@ class StackSockets:
                 raise
         else:
             self.wildcards.append(version)
+            # The uplinks share the wildcard socket, so it cannot keep their addresses apart.
+            if len(own) <= SOCKETS_MAX:
+                self._bind_all(own, ())
         return sender
 
     def _bind_if_free(self, prefix: IpPrefix) -> int:
@@ -194,9 +197,24 @@ class StackSockets:
             opened.setsockopt(*MULTICAST_ALL[address.version], 0)
             if device := device or self._link.vrf:
                 bind_to_device(opened, device)
-            opened.bind((str(address), self._port))
+            with self._beside_wildcard(opened, WILDCARDS[address.version]):
+                opened.bind((str(address), self._port))
             undo.pop_all()
         return opened
+
+    @contextmanager
+    def _beside_wildcard(self, opened: socket.socket, wildcard: IpAddress) -> Iterator[None]:
+        """Lets a socket bind the port that a wildcard socket of this process has.
+
+        Both need SO_REUSEPORT for that. If they kept it, other servers could bind the port too.
+        """
+        option = socket.SOL_SOCKET, socket.SO_REUSEPORT
+        holder = self._by_address.get(wildcard) or self._on_other_uplink(wildcard)
+        with ExitStack() as restore:
+            for sock in (holder, opened) if holder else ():
+                restore.callback(sock.setsockopt, *option, sock.getsockopt(*option))
+                sock.setsockopt(*option, 1)
+            yield
 
     def _open_raw(self, prefixes: Sequence[IpPrefix]) -> int:
         if not prefixes:

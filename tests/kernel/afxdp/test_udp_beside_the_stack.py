@@ -13,8 +13,8 @@ from contextlib import closing, suppress
 from functools import partial
 
 import pytest
-from scapy.layers.inet import ICMP, IP
-from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6
+from scapy.layers.inet import ICMP, IP, UDP, fragment
+from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6, IPv6ExtHdrFragment, fragment6
 from scapy.layers.l2 import Dot1Q, Ether
 
 import pyxdp_gossip as xg
@@ -140,6 +140,34 @@ def test_default_address_leaves_another_servers_address_to_it(link, taken):
                 assert_serves(link, server, address)
             link.send(to_vip("198.51.100.2"))
             assert (other.recv(9) if taken == "198.51.100.2" else one_of(server).payload) == b"?"
+
+
+@pytest.mark.parametrize("version", [4, 6])
+@pytest.mark.parametrize("is_default", [True, False])
+def test_each_uplink_receives_the_fragments_for_its_own_address(link, netns, version, is_default):
+    connect(link.server, "far1", netns("second"), "near1")
+    address = None if is_default else net.SERVER[version]
+    request = net.request(net.REMOTE[version], PORT, bytes(3000))
+    if version == 6:
+        request = (
+            Ether(src=request.src, dst=request.dst)
+            / IPv6(src=net.REMOTE[6], dst=net.SERVER[6])
+            / IPv6ExtHdrFragment()
+            / request[UDP]
+        )
+    with opened(link, interface="far1") as other, opened(link, address=address) as server:
+        link.send(*(fragment if version == 4 else fragment6)(request, 1280))
+        assert not list(other.datagrams(0.1))
+        assert one_of(server).payload == bytes(3000)
+
+
+@pytest.mark.parametrize("option", [socket.SO_REUSEADDR, socket.SO_REUSEPORT])
+@pytest.mark.parametrize("address", ["", net.SERVER[4]])
+def test_default_address_shares_its_port_with_no_later_socket(link, option, address):
+    with opened(link), ordinary(link) as other:
+        other.setsockopt(socket.SOL_SOCKET, option, 1)
+        with pytest.raises(OSError, match="in use"):
+            other.bind((address, PORT))
 
 
 def test_constructor_serves_an_ip_version_that_only_a_vip_has(link):
