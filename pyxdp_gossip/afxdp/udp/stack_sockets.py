@@ -14,7 +14,8 @@ from typing import Final
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.frame_filter import IpAddress, IpPrefix
 from pyxdp_gossip.bpf import failures
-from pyxdp_gossip.errors import KernelError
+from pyxdp_gossip.errors import HostError, KernelError
+from pyxdp_gossip.netlink.listeners import listener_devices
 from pyxdp_gossip.netlink.route_messages import family_of
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.netlink.table_routes import local_routes
@@ -97,6 +98,8 @@ class StackSockets:
         self._by_address: dict[IpAddress, socket.socket] = {}
         self.sockets: list[socket.socket] = []
         self.refusal: KernelError | None = None
+        if others and is_shared:
+            others = _without_sockets(others, port, prefixes)
         self.prefixes = [*prefixes, *(others or ()), *broadcasts]
         self.wildcards: list[int] = []
         with ExitStack() as undo:
@@ -246,6 +249,21 @@ class StackSockets:
 
 
 _all: weakref.WeakSet[StackSockets] = weakref.WeakSet()
+
+
+def _without_sockets(
+    others: Sequence[IpPrefix], port: int, own: Sequence[IpPrefix]
+) -> list[IpPrefix]:
+    """Returns the prefixes in which no socket has the port, except on an address of `own`.
+
+    A bind with SO_REUSEPORT does not reveal a server that has this option too.
+    """
+    try:
+        bound = {address for address, _ in listener_devices("udp", [port])}
+    except HostError:  # The kernel lacks udp_diag, so its stack must choose the socket.
+        return []
+    bound -= {*WILDCARDS.values(), *(prefix[0] for prefix in own)}
+    return [prefix for prefix in others if not any(address in prefix for address in bound)]
 
 
 def _by_version(prefixes: Sequence[IpPrefix]) -> list[list[IpPrefix]]:

@@ -11,6 +11,7 @@ import threading
 import time
 from contextlib import closing, suppress
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 from scapy.layers.inet import ICMP, IP, UDP, fragment
@@ -168,6 +169,27 @@ def test_default_address_shares_its_port_with_no_later_socket(link, option, addr
         other.setsockopt(socket.SOL_SOCKET, option, 1)
         with pytest.raises(OSError, match="in use"):
             other.bind((address, PORT))
+
+
+@pytest.mark.parametrize("has_diag", [True, False])
+@pytest.mark.parametrize("taken", ["198.51.100.2", "2001:db8:100::2"])
+def test_worker_leaves_a_vip_to_its_reuseport_socket(link, monkeypatch, taken, has_diag):
+    if not has_diag:
+        refuse = Mock(side_effect=xg.HostError("no udp_diag"))
+        monkeypatch.setattr("pyxdp_gossip.netlink.listeners._query", refuse)
+    for vip in ("198.51.100.1", taken):
+        add_vip(link, vip)
+    family = socket.AF_INET6 if ":" in taken else socket.AF_INET
+    with link.server.run(socket.socket, family, socket.SOCK_DGRAM) as other:
+        other.settimeout(WAIT_TIMEOUT_S)
+        other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        other.bind((taken, PORT))
+        with opened(link, queues=[0]) as server:
+            assert_serves(link, server, "198.51.100.1")
+            assert link.through_stack()[0] == (0 if has_diag else 1)
+            link.send(to_vip(taken))
+            assert not list(server.datagrams(0.1))
+            assert other.recv(9) == b"?"
 
 
 def test_constructor_serves_an_ip_version_that_only_a_vip_has(link):
