@@ -115,11 +115,11 @@ class StackSockets:
                         self._bind_local(6, six, other6, ()),
                     )
             except KernelError as error:
-                if error.code not in (errno.EADDRINUSE, errno.EACCES):
+                if error.code not in (errno.EADDRINUSE, errno.EACCES) or not prefixes:
                     raise
                 self.close()
                 self.refusal, self.sockets, self._by_address, self.wildcards = error, [], {}, []
-                four, six = _by_version([p for p in self.prefixes if p not in broadcasts])
+                self.prefixes = [*prefixes, *broadcasts]  # Another server may have `others`.
                 try:
                     self.senders = self._open_raw(four), self._open_raw(six)
                 except OSError:

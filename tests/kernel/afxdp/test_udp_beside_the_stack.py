@@ -192,6 +192,20 @@ def test_worker_leaves_a_vip_to_its_reuseport_socket(link, monkeypatch, taken, h
             assert other.recv(9) == b"?"
 
 
+def test_default_address_leaves_the_vips_to_another_servers_wildcard_socket(link):
+    add_vip(link, "198.51.100.1")
+    with ordinary(link) as other:
+        other.bind(("", PORT))
+        with pytest.warns(RuntimeWarning, match="ss -lunp"), opened(link) as server:
+            assert_serves(link, server, net.SERVER[4])
+            link.send(to_vip("198.51.100.1"))
+            assert not list(server.datagrams(0.1))
+            assert other.recv(9) == b"?"
+        link.server.ip(f"addr flush dev {FAR}")
+        with pytest.raises(xg.HostError, match="ss -lunp"):  # No address is left to serve.
+            opened(link)
+
+
 def test_constructor_serves_an_ip_version_that_only_a_vip_has(link):
     link.server.ip(f"-4 addr flush dev {FAR}")
     add_vip(link, "198.51.100.1")
