@@ -52,7 +52,9 @@ def other_local_prefixes(link: netlink.Link, own: Sequence[IpPrefix]) -> list[Ip
     """Returns the host's addresses and local routes that an interface can receive, except `own`."""
     if link.vrf:  # The local table belongs to the default VRF.
         return []
-    found = (route.prefix for route in local_routes() if not route.is_broadcast)
+    # The VIPs on `lo` come first, because SOCKETS_MAX may leave out the last addresses.
+    routes = sorted(local_routes(), key=lambda route: route.ifindex)
+    found = (route.prefix for route in routes if not route.is_broadcast)
     return [
         prefix
         for prefix in dict.fromkeys(found)
@@ -152,8 +154,12 @@ class StackSockets:
         return sender
 
     def _bind_if_free(self, prefix: IpPrefix) -> int:
-        """Binds a prefix, or leaves it to the host and returns -1."""
+        """Binds a prefix if it is free and fits, or leaves it to the host and returns -1."""
         count = len(self.sockets)
+        used = sum(address.version == prefix.version for address in self._by_address)
+        if used + prefix.num_addresses > SOCKETS_MAX:
+            self.prefixes.remove(prefix)
+            return -1
         try:
             return self._bind_all([prefix], ())
         except KernelError as error:

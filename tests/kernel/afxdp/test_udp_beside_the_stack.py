@@ -11,6 +11,7 @@ import threading
 import time
 from contextlib import closing, suppress
 from functools import partial
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -19,6 +20,7 @@ from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6, IPv6ExtHdrFragment, fra
 from scapy.layers.l2 import Dot1Q, Ether
 
 import pyxdp_gossip as xg
+from pyxdp_gossip.afxdp.udp.stack_sockets import SOCKETS_MAX
 from tests.kernel.afxdp import udp_link as net
 from tests.kernel.afxdp.udp_endpoint import Endpoint
 from tests.kernel.namespaces import connect
@@ -204,6 +206,23 @@ def test_default_address_leaves_the_vips_to_another_servers_wildcard_socket(link
         link.server.ip(f"addr flush dev {FAR}")
         with pytest.raises(xg.HostError, match="ss -lunp"):  # No address is left to serve.
             opened(link)
+
+
+def test_many_addresses_beside_another_server_get_a_limited_number_of_sockets(link):
+    add_vip(link, "198.51.100.1")
+    link.server.ip("link add many type veth")
+    link.server.ip("link set many up")
+    for number in range(8):
+        link.server.ip(f"route add local 10.96.{number}.0/25 dev many")
+    for number in range(2):
+        link.server.ip(f"addr add 10.97.0.{number}/32 dev many")
+    with ordinary(link) as other:
+        other.bind(("127.0.0.53", PORT))
+        with opened(link) as server:
+            listed = link.server.run(Path("/proc/thread-self/net/udp").read_text)
+            assert listed.count(f":{PORT:04X} ") <= SOCKETS_MAX
+            for address in (net.SERVER[4], "198.51.100.1"):
+                assert_serves(link, server, address)
 
 
 def test_constructor_serves_an_ip_version_that_only_a_vip_has(link):
