@@ -198,7 +198,9 @@ def test_default_address_leaves_the_vips_to_another_servers_wildcard_socket(link
     add_vip(link, "198.51.100.1")
     with ordinary(link) as other:
         other.bind(("", PORT))
-        with pytest.warns(RuntimeWarning, match="ss -lunp"), opened(link) as server:
+        with pytest.warns(RuntimeWarning, match="ss -lunp"):
+            server = opened(link)
+        with server:
             assert_serves(link, server, net.SERVER[4])
             link.send(to_vip("198.51.100.1"))
             assert not list(server.datagrams(0.1))
