@@ -8,6 +8,7 @@ import socket
 import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Final
 
@@ -221,7 +222,7 @@ class StackSockets:
         holder = self._by_address.get(wildcard) or self._on_other_uplink(wildcard)
         with ExitStack() as restore:
             for sock in (holder, opened) if holder else ():
-                restore.callback(sock.setsockopt, *option, sock.getsockopt(*option))
+                restore.callback(partial(sock.setsockopt, *option, sock.getsockopt(*option)))
                 sock.setsockopt(*option, 1)
             yield
 
