@@ -12,7 +12,6 @@ from typing import Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.forward.encapsulation import multicast_mac
 from pyxdp_gossip.session import Address
 
 RESOLVE_TIMEOUT_S: Final = 3.0  # By default the kernel sends three solicitations, a second apart.
@@ -25,7 +24,7 @@ class Route:
     """The way to one destination. `mtu` is the largest outer IP packet, in bytes."""
 
     link: netlink.Link
-    destination_mac: bytes
+    destination_mac: bytes | None  # A group has no next hop.
     mtu: int
 
 
@@ -57,7 +56,7 @@ def route_to(destination: Address, source: Address, uplinks: Sequence[str] = ())
     if destination.is_multicast:
         if not links:
             raise HostError(f"no interface has the source address {source}")
-        return Route(links[0], multicast_mac(destination), links[0].mtu)
+        return Route(links[0], None, links[0].mtu)
     way = destination, source, links[0].vrf if links else 0, [link.index for link in links]
     deadline = time.monotonic() + RESOLVE_TIMEOUT_S
     if not netlink.resolve(*way) and not netlink.keep_neighbour(*way, only_once=True):
