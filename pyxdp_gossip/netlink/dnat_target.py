@@ -111,7 +111,8 @@ class DnatTargets:
     def target(self, service: Service) -> tuple[Address, int] | None:
         """Returns where a TCP service's clients go, or None if they may not arrive there."""
         with suppress(HostError, OSError):  # The caller asks again at its next check.
-            found = [(one, to) for one in self._uplinks if (to := self._destination(service, one))]
+            targets = {uplink: self._destination(service, uplink) for uplink in self._uplinks}
+            found = [(uplink, target) for uplink, target in targets.items() if target]
             if found and all(self._delivers(uplink, to.address) for uplink, to in found):
                 uplink, to = found[0]
                 return to.address or first_address(uplink, service.vip.version), to.port

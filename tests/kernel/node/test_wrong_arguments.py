@@ -7,7 +7,7 @@ from ipaddress import ip_network
 
 import pytest
 
-from pyxdp_gossip import Config, ConfigError, Key, MemberState, Node, Service
+from pyxdp_gossip import Config, ConfigError, Key, MemberState, Node, Service, SessionTable
 from pyxdp_gossip.config.announce import AnnounceConfig
 from tests.kernel import nodes
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
@@ -39,6 +39,11 @@ ARGUMENTS = {
     "forget": {"host": [2, -1, 2.5, *JUNK]},
     "change_expect": {"expect": [2, -1, 2.5, 1 << 70, *JUNK]},
     "explain": {"frame": [bytes(60), *JUNK]},
+    "forwarder": {
+        "table4": [SessionTable(4, sessions=1), *JUNK],
+        "table6": [None, *JUNK],
+        "services": [UDP, *JUNK],
+    },
     "drain": {"persist": [False, "false"]},
     "change_keys": {"keys": [KEY, *KEYS, *JUNK]},
     "change_services": {"services": [UDP, *SERVICES], "remove": [False, "no"]},

@@ -30,7 +30,9 @@ def wait_for_backends(pop, hosts):
     wait_for(are_selected, f"hosts {hosts}", poll_s=POLL_S)
 
 
-def test_director_follows_the_members(pop):
+def test_director_follows_the_members(pop, monkeypatch):
+    # The other tests' grace period of an hour would delay the dead backend's resets for that long.
+    monkeypatch.setitem(SETTINGS["dataplane"], "silence_s", 20)
     box, config = pop.box, pop.guest.ask("configure", **pop.agent_files())
     box.set_distance(1, Distance(rtt_ms=40))
     pop.route(GUEST)
