@@ -288,12 +288,15 @@ class Dataplane:
     def set_unusable(self, gone_vips: frozenset[Address], failing: frozenset[Service]) -> None:
         """Sets the attributes of these names, so that the services' strays are refused."""
         self.gone_vips, self.failing = gone_vips, failing
-        self.set_forwarded(self.forwarded)
+        self._publish_services()
 
     def set_forwarded(self, services: frozenset[Service]) -> None:
         """Sets the services whose SYNs go to a forwarder when the XDP program passes them."""
         self.forwarded = services
-        states = self.gone_vips, self.failing, services
+        self._publish_services()
+
+    def _publish_services(self) -> None:
+        states = self.gone_vips, self.failing, self.forwarded
         write_services(self.maps.services, self.settings.by_slot, *states)
 
     def begin_growth(self, family: int, buckets: int) -> None:
