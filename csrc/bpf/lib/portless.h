@@ -27,7 +27,25 @@ static __always_inline int is_for_all_hosts(__u8 mark)
 	return (mark & XG_MARK_FLOOD) || (mark & XG_MARK_DETOUR) == XG_MARK_RELAY;
 }
 
-/* Sends a later fragment wherever its first fragment went. */
+/* Sends a later fragment to the hosts that got its first fragment. */
+static __always_inline enum xg_verdict
+forward_later_fragment(struct xdp_md *ctx, struct xg_config *cfg, struct xg_packet *packet,
+		       const struct first_fragment *first)
+{
+	/* A later fragment of a flooded packet is charged to the rate limit for new flows. A packet
+	 * storm may exhaust that limit, but live clients hardly suffer from that, because their
+	 * segments are rarely fragmented. */
+	if (is_for_all_hosts(first->mark) && !rate_limit_allows(cfg, XG_LIMIT_NEW))
+		return XG_COUNT_fragment_over_budget;
+	packet->source_port_be = first->source_port_be;
+	packet->destination_port_be = first->destination_port_be;
+	if (first->by_loop && redirect_with_note(ctx, packet, first->template_index, first->mark))
+		return XG_REDIRECTED;
+	return encapsulate(ctx, packet, first->template_index, first->mark,
+			   XG_COUNT_fragment_forwarded);
+}
+
+/* Handles a later fragment from the router. */
 __noinline enum xg_verdict handle_later_fragment(struct xdp_md *ctx, struct xg_packet *packet)
 {
 	struct xg_config *cfg = the_config();
@@ -40,17 +58,7 @@ __noinline enum xg_verdict handle_later_fragment(struct xdp_md *ctx, struct xg_p
 		return XG_COUNT_fragment_unknown;
 	if (first->template_index == XG_NO_TEMPLATE)
 		return XG_COUNT_passed_fragment;
-	/* A later fragment of a flooded packet is charged to the rate limit for new flows. A packet
-	 * storm may exhaust that limit, but live clients hardly suffer from that, because their
-	 * segments are rarely fragmented. */
-	if (is_for_all_hosts(first->mark) && !rate_limit_allows(cfg, XG_LIMIT_NEW))
-		return XG_COUNT_fragment_over_budget;
-	packet->source_port_be = first->source_port_be;
-	packet->destination_port_be = first->destination_port_be;
-	if (first->by_loop && redirect_with_note(ctx, packet, first->template_index, first->mark))
-		return XG_REDIRECTED;
-	return encapsulate(ctx, packet, first->template_index, first->mark,
-			   XG_COUNT_fragment_forwarded);
+	return forward_later_fragment(ctx, cfg, packet, first);
 }
 
 /* Parses an ICMP packet and returns an xg_portless. For an ICMP error, it stores the quoted session
@@ -139,7 +147,8 @@ __noinline enum xg_verdict handle_portless(struct xdp_md *ctx, struct xg_packet 
 
 /* Classifies a packet without ports that another host sent here. Only a detour is passed on. */
 static __always_inline enum xg_verdict
-classify_inner_portless(struct xdp_md *ctx, const struct xg_tunnel *tunnel, struct xg_packet *inner)
+classify_inner_portless(struct xdp_md *ctx, struct xg_config *cfg, const struct xg_tunnel *tunnel,
+			struct xg_packet *inner)
 {
 	struct first_fragment *first;
 	struct xg_service *service;
@@ -152,7 +161,7 @@ classify_inner_portless(struct xdp_md *ctx, const struct xg_tunnel *tunnel, stru
 		first = first_fragment_of(inner);
 		if (first && first->template_index != XG_NO_TEMPLATE &&
 		    !(first->mark & XG_MARK_RELAY) && is_detour(tunnel))
-			return handle_later_fragment(ctx, inner);
+			return forward_later_fragment(ctx, cfg, inner, first);
 		return first && first->template_index == XG_NO_TEMPLATE ?
 			       XG_COUNT_delivered_fragment : XG_COUNT_fragment_refused;
 	}
