@@ -36,6 +36,7 @@ from bench.host.own_traffic import (
     PEER,
     PORT,
     Figure,
+    Host,
     Load,
     Scene,
     run_load,
@@ -131,16 +132,17 @@ def assess(scene: Scene, _hand_off: bool) -> Iterator[Counters]:
         process.stop(signal.SIGINT, ASSESS_STOP_TIMEOUT_S)
 
 
-def settings_of(vip: str, plane: str, encapsulation: str, hand_off: bool) -> Settings:
+def settings_of(host: Host, plane: str, encapsulation: str, hand_off: bool) -> Settings:
     """Returns the settings that `init` writes, with a variant's plane and tunnel format.
 
     A format that has no mark for a hand-off refuses `hand_off`, and is measured without it.
     """
     tables = init_settings(hand_off=hand_off and ENCAPSULATIONS[encapsulation].is_marked)
     tables["host"]["interface"] = DEVICE  # The host has no default route.
+    tables["gossip"]["members"] = [f"10.8.{host.number}.1"]
     tables["dataplane"] |= {"plane": plane, "encapsulation": encapsulation}
     ends = sorted({(load.port, load.protocol) for load in ALL_LOADS})
-    services = [{"vip": vip, "port": port, "protocol": protocol} for port, protocol in ends]
+    services = [{"vip": host.vip, "port": port, "protocol": protocol} for port, protocol in ends]
     return {**tables, "service": services}
 
 
@@ -158,7 +160,7 @@ def ours(plane: str, encapsulation: str) -> Attach:
         pins = world.pins / "host-1"
         agent = Agent(1, folder, world.namespace(OURS_HOST), scene.hosts[OURS_HOST].cgroup, pins)
         try:
-            settings = settings_of(scene.hosts[OURS_HOST].vip, plane, encapsulation, hand_off)
+            settings = settings_of(scene.hosts[OURS_HOST], plane, encapsulation, hand_off)
             world.call(OURS_HOST, spawn_on, scene.cpu, agent, settings)
             agent.wait_ready()
             yield lambda: agent.stats()["dataplane"]
@@ -192,7 +194,7 @@ def beside_a_peer(scene: Scene, hand_off: bool) -> Iterator[Counters]:
             index = world.call(CLIENT, socket.if_nametoindex, scene.hosts[name].client_device)
             attach = programs.attached(traffic.program_fd("bench_pass"), index)
             world.call(CLIENT, stack.enter_context, attach)
-        peer.spawn(settings_of(host.vip, "xdp", DEFAULT, hand_off))
+        peer.spawn(settings_of(host, "xdp", DEFAULT, hand_off))
         stack.callback(peer.stop)
         peer.wait_ready()
         counters = stack.enter_context(ours("xsk", DEFAULT)(scene, hand_off))

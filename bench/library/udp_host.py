@@ -149,7 +149,9 @@ def _configure(world: World, device: str, path: Path) -> None:
     write_key_file(folder.parent / "gossip.key")
     agent = Agent(1, folder, "", world.cgroup, world.pins)
     service = {"vip": ADDRESS, "port": PORT, "protocol": "udp"}
-    agent.configure({**init_settings(), "service": [service]})
+    settings = init_settings()
+    settings["gossip"]["members"] = [UNDERLAY]
+    agent.configure({**settings, "service": [service]})
     agent.config.rename(path)
 
 

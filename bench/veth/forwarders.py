@@ -257,8 +257,9 @@ def settings(
         "too_big_rate_pps": 0,
     }
     dataplane = replace(config.dataplane, **(chosen | extra))
+    gossip = replace(config.gossip, members=(ADDRESSES[version][0],))  # As `init` writes it.
     return DataplaneSettings(
-        replace(config, dataplane=dataplane),
+        replace(config, dataplane=dataplane, gossip=gossip),
         ADDRESSES[version][0],
         {service: slot for slot, service in enumerate(services)},
     )

@@ -456,13 +456,14 @@ uint32_t xg_xsk_loop_iterate(struct xg_xsk_loop *loop)
 	xg_xsk_loop_refill(loop);
 	while ((more = forward_run(loop, loop->rings.burst - count)))
 		count += more;
-	if (count)
-		publish((uint64_t *)&loop->queue->consumed, consumed(loop));
 	if (loop->backlog.count)
 		send_backlog(loop);
 	/* A backlog may be waiting for completions, which some drivers report only when woken. */
 	if (loop->sent != sent_before || loop->kick_pending || loop->backlog.count)
 		xg_loop_kick(loop);
+	/* Only now may the XDP program send later strays itself (prefers_loop()). */
+	if (count)
+		publish((uint64_t *)&loop->queue->consumed, consumed(loop));
 	return count;
 }
 

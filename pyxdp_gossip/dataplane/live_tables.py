@@ -205,7 +205,7 @@ def _read(
             services,
             flood,
             quic=quic,
-            can_fragment=config.has_loops or None,
+            can_fragment=bool(config.has_loops) or None,
             receiver=receiver,
             hand_off=hand_off.memory,
         ),

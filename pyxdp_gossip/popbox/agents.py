@@ -9,6 +9,7 @@ from pathlib import Path
 from signal import Signals
 from typing import Any
 
+from pyxdp_gossip.config.gossip import DEFAULT_GROUPS
 from pyxdp_gossip.config.schema import to_toml as to_toml
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.failures import BoxError
@@ -58,20 +59,21 @@ def default_settings(
     }
 
 
-def init_settings(*, hand_off: bool = True) -> dict[str, dict[str, Any]]:
+def init_settings(*, hand_off: bool = True, group: bool = True) -> dict[str, dict[str, Any]]:
     """Returns the overrides that turn `default_settings` into the file that `init` writes.
 
-    Only what a box must add is left: the host id, the paths of the pins, the cgroup, the control
-    socket and the key, and `members` where the network has no multicast. The `members` that `init`
-    writes beside `group` is left out, because the last release refuses it.
+    It is the file of host 1. Only what a box must add is left: the host id, and the paths of the
+    pins, the cgroup, the control socket and the key.
 
     Args:
         hand_off: Whether to keep that key of `init`.
+        group: False leaves `group` out, in a box without multicast, which lists all `members`.
     """
+    seeds = {"group": str(DEFAULT_GROUPS[4]), "members": [names.host_address(1).ipv4]}
     return {
         "host": {"interface": None},
-        "gossip": {"group": None, "port": None, "preset": None},
-        "dataplane": {"plane": None, "hand_off": hand_off or None},
+        "gossip": {"port": None, "preset": None} | (seeds if group else {}),
+        "dataplane": {"plane": "xdp", "hand_off": hand_off or None},
         "table": {"sessions_v4": None, "sessions_v6": None},
     }
 

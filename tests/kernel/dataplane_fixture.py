@@ -64,6 +64,8 @@ LINGER: Final = 1  # XG_META_LINGER
 HOUR_NS: Final = 3600 * 10**9
 DEVICE: Final = "xg0"
 OUTSIDE: Final = "out0"
+# The settings of `init`, with which the XDP program sends the strays and the loops stand by.
+STANDING_BY: Final = {"plane": "xdp", "members": (OWN_ADDRESS,)}
 
 # The MTU at both ends of the links inside the POP. It fits a full-size packet plus outer headers.
 LINK_MTU: Final = 1600

@@ -78,7 +78,7 @@ static __always_inline enum xg_verdict send_predicted(struct xdp_md *ctx,
 						      const struct xg_config *cfg,
 						      const struct xg_packet *packet, __u32 index)
 {
-	const int is_for_loop = cfg->has_loops && !packet->path;
+	const int is_for_loop = !packet->path && prefers_loop(ctx, cfg);
 	const struct xg_template *tmpl;
 	__u32 inner_sum;
 

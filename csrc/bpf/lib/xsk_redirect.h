@@ -4,8 +4,8 @@
  *
  * A socket in the map does not prove that its loop is running. A redirect also reports success but
  * loses the frame if the RX ring is full or the fill ring is empty. So the loop publishes how many
- * buffers it has provided (`credit`) and how many frames it has read (`consumed`). The XDP program
- * redirects only within that credit, and only while the loop keeps consuming the waiting frames.
+ * buffers it has provided (`credit`) and how many frames it has handled (`consumed`). The XDP
+ * program redirects only within that credit, and only while the loop keeps consuming frames.
  */
 #ifndef XG_BPF_XSK_REDIRECT_H
 #define XG_BPF_XSK_REDIRECT_H
@@ -110,6 +110,19 @@ __noinline int try_redirect(struct xdp_md *ctx, __u32 buffers_max)
 		__sync_fetch_and_add(&queue->extra, buffers - 1);
 	__sync_fetch_and_add(&queue->redirected, 1);
 	return buffers;
+}
+
+/* Returns whether a stray should go to the loop. A loop that stands by gets strays only while it
+ * has other frames to send, which they must not overtake. All packets of a flow use one queue. */
+static __always_inline int prefers_loop(struct xdp_md *ctx, const struct xg_config *cfg)
+{
+	__u32 index = ctx->rx_queue_index;
+	const volatile struct xg_queue *queue;
+
+	if (cfg->has_loops != XG_LOOPS_STAND_BY)
+		return cfg->has_loops;
+	queue = bpf_map_lookup_elem(&queues, &index);
+	return queue && queue->consumed != queue->redirected;
 }
 
 /* Works like try_redirect(), and gives the stray a note if it arrives in one buffer. */

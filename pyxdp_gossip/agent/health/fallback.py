@@ -8,6 +8,7 @@ from typing import Final
 
 from pyxdp_gossip.agent.health.monitor import HostView
 from pyxdp_gossip.api.status import WarningStatus
+from pyxdp_gossip.config.dataplane import uses_loops
 from pyxdp_gossip.config.flood_limits import floods_per_s
 from pyxdp_gossip.errors import abbreviate_list, format_count
 from pyxdp_gossip.gossip.events import FallbackChanged
@@ -37,7 +38,7 @@ def fallback_warnings(view: HostView, fallback: FallbackChanged) -> Iterator[War
 def _cost(view: HostView, fallback: FallbackChanged) -> str:
     cost = f"each gossip datagram costs {format_count(len(fallback.receivers), 'more packet')}"
     options = view.config.dataplane
-    if view.flood_copies and options.plane == "xsk":
+    if view.flood_copies and uses_loops(options, view.config.gossip):
         cost += f", and each flood {view.flood_copies}"
     else:
         cost += ", and floods may miss those hosts"

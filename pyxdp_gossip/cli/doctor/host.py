@@ -13,6 +13,7 @@ from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.capabilities.report import Feature
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
+from pyxdp_gossip.config.dataplane import uses_loops
 from pyxdp_gossip.control.access import obstacle
 from pyxdp_gossip.control.client import readers_socket
 from pyxdp_gossip.dataplane.loops.xsk_loops import needs_generic_mode
@@ -24,7 +25,7 @@ KERNEL_MIN: Final = (6, 1)
 CAPABILITIES: Final = {
     12: "CAP_NET_ADMIN", 13: "CAP_NET_RAW", 38: "CAP_PERFMON", 39: "CAP_BPF",
 }  # fmt: skip
-# Every host needs these kernel features. AF_XDP is required only with plane = "xsk".
+# Every host needs these kernel features. AF_XDP is required only for loops.
 REQUIRED_FEATURES: Final = ("xdp", "tcp-lookup", "sockops", "ring-buffer", "mmapable-arrays", "btf")
 FALLBACKS: Final = {
     "socket-ends": "`pyxdp-gossip init` will fail, and the agent cannot detect a missing listener",
@@ -68,11 +69,11 @@ def _feature(context: CheckContext, feature: Feature) -> Finding:
         )
     if feature.state == "yes":
         return Finding(feature.name, "ok", str(feature))
-    options = context.config.dataplane if context.config else None
-    mode = options.mode if options else "auto"
+    config = context.config
+    mode = config.dataplane.mode if config else "auto"
     remedy = f"it needs {feature.needs}"
     if feature.name in REQUIRED_FEATURES or (
-        feature.name == "af-xdp" and options and options.plane == "xsk"
+        feature.name == "af-xdp" and config and uses_loops(config.dataplane, config.gossip)
     ):
         return Finding(feature.name, "problem", "no", remedy)
     if feature.name == "native-xdp" and mode in ("native", "copy", "zero-copy"):

@@ -18,6 +18,7 @@ from pyxdp_gossip.bpf.kernel_release import running_release
 from pyxdp_gossip.bpf.mounts import OWN_MOUNTS, is_private
 from pyxdp_gossip.config.announce import CHECKS_ONLY
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.config.dataplane import uses_loops
 from pyxdp_gossip.dataplane.checks.interface_hint import name_of
 from pyxdp_gossip.dataplane.programs import tc
 from pyxdp_gossip.dataplane.settings import ATTACH_MODES
@@ -215,8 +216,10 @@ def hidden_headers(setup: Setup) -> Iterator[SettingFault]:
 
 def zero_copy(setup: Setup) -> Iterator[SettingFault]:
     """Checks whether the agent refuses the configured zero-copy mode on this device."""
-    options = setup.config.dataplane if setup.config else None
-    is_wanted = options is not None and (options.plane, options.mode) == ("xsk", "zero-copy")
+    config = setup.config
+    if not config or config.dataplane.mode != "zero-copy":
+        return
+    is_wanted = uses_loops(config.dataplane, config.gossip)
     if is_wanted and (reason := zero_copy_fault(setup.uplink.device, running_release())):
         yield SettingFault(reason, USE_COPY_MODE)
 

@@ -45,8 +45,6 @@ def advice_to_add(config: Config, names: Sequence[str], traffic: str) -> str:
         changes.append("[host] address")
     if config.gossip.group:
         changes.append("[gossip] members without `group` on all hosts")
-    if options.plane == "xdp":
-        changes.append('[dataplane] plane = "xsk"')
     if not ENCAPSULATIONS[options.encapsulation].is_marked:
         changes.append('[dataplane] encapsulation = "gue" on all hosts')
     return f"set {', '.join(changes)}, and restart the agent"

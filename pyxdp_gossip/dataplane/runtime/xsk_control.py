@@ -16,6 +16,7 @@ from pyxdp_gossip.afxdp.borrower import (
     Proof,
 )
 from pyxdp_gossip.bpf import links
+from pyxdp_gossip.config.dataplane import uses_loops
 from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.loops.xsk_loops import STEP_S, XskLoops
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
@@ -80,7 +81,8 @@ class XskControl:
         The loops only run on a host with a single uplink. A loop can only send through its socket's
         device, and with several uplinks the route to a host may use another device.
         """
-        is_wanted = self._settings.config.dataplane.plane == "xsk" and len(self._uplinks) == 1
+        config = self._settings.config
+        is_wanted = uses_loops(config.dataplane, config.gossip) and len(self._uplinks) == 1
         return is_wanted and not self._borrower
 
     def start(self, *, is_stepwise: bool = False) -> None:
@@ -193,7 +195,7 @@ class XskControl:
             return (
                 "the agent shares the interface with another XDP program: let that program "
                 "redirect the frames, pass its socket map as xskmap=, and set [dataplane] plane = "
-                '"xdp"'
+                '"xdp" and no [gossip] members'
             )
         return "the agent lends the queues of only one interface" if self._borrower else ""
 

@@ -44,7 +44,7 @@ def pop(make_box: MakeBox) -> Iterator[RunningPop]:
     box.run_in(box.host_namespace(OTHER), ["sh", "-ec", script])
     for server in [start_server(box, host) for host in box.host_ids]:
         wait_for(partial(is_listening, server.pid, names.VIP_PORT), "the server listens")
-    with closing(RunningPop(box, AGENTS, init_settings())) as made:
+    with closing(RunningPop(box, AGENTS, init_settings(group=False))) as made:
         yield made
 
 
@@ -85,7 +85,7 @@ def test_lost_merged_packets_are_reported_and_the_remedy_works(pop: RunningPop) 
     host = pop.box.host_namespace(OTHER)
     pop.box.stop_agent(OTHER)
     with other_agents(has_tcx=False):  # No filter runs before a tcx program.
-        pop.box.start_agent(OTHER, init_settings())
+        pop.box.start_agent(OTHER, init_settings(group=False))
     pop.box.run_in(host, ["sh", "-ec", EARLIER_FILTER])
     with nothing_misdelivered(pop.box), closing(stray_connection(pop, 4, b"U")) as connection:
         sender = threading.Thread(target=send)

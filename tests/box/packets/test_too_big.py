@@ -74,7 +74,7 @@ def pop_of(make_box, **box) -> RunningPop:
     made = make_box(hosts=2, proxy="none", **box)
     for server in [start_server(made, host) for host in made.host_ids]:
         wait_for(partial(is_listening, server.pid, names.VIP_PORT), "the server listens")
-    return RunningPop(made, AGENTS, init_settings(hand_off=False))
+    return RunningPop(made, AGENTS, init_settings(hand_off=False, group=box.get("multicast", True)))
 
 
 @pytest.mark.parametrize("plane", ["xsk", "xdp"])
@@ -131,7 +131,7 @@ def test_upload_that_is_older_than_the_agents_finishes_also_while_none_runs(make
         for connection in (four, six):
             connection.socket.sendall(b"U")
             assert receive(connection.socket, len(READY)) == READY
-        with closing(RunningPop(box, AGENTS, init_settings(hand_off=False))) as pop:
+        with closing(RunningPop(box, AGENTS, init_settings(hand_off=False, group=False))) as pop:
             box.set_next_hops([OTHER])
             upload(four)
             box.kill_agent(OTHER)
@@ -165,8 +165,10 @@ def test_segment_that_cannot_be_cut_gets_icmp_errors_and_no_reset(make_box, fami
     with closing(pop_of(make_box, icmp_errors=True)) as pop:
         box, data = pop.box, content()
         box.stop_agent(OTHER)
+        without_loops = init_settings()
+        del without_loops["gossip"]["members"]
         with other_agents(has_tcx=False):  # No filter runs before a tcx program.
-            box.start_agent(OTHER, init_settings() | {"dataplane": {"plane": "xdp"}})
+            box.start_agent(OTHER, without_loops)
         box.run_in(box.host_namespace(OTHER), ["sh", "-ec", EARLIER_FILTER])
         # With its IP and TCP headers, this segment fits the client's link but not the stray path.
         first = data[:1420]
@@ -183,12 +185,20 @@ def test_segment_that_cannot_be_cut_gets_icmp_errors_and_no_reset(make_box, fami
             assert receive(connection.socket, 32) == hashlib.sha256(data).digest()
 
 
+def test_loop_that_stands_by_cuts_what_an_earlier_filter_keeps_from_the_tc_program(make_box):
+    with other_agents(has_tcx=False), closing(pop_of(make_box)) as pop:
+        pop.box.shell(OTHER, EARLIER_FILTER)
+        with closing(stray_connection(pop, 4, b"U")) as connection:
+            upload(connection)
+        assert_cut(pop)
+
+
 def test_status_warns_if_the_tc_program_cannot_be_attached(make_box) -> None:
     box = make_box(hosts=2, proxy="none", multicast=False)
     same_priority = EARLIER_FILTER.replace("prio 1 ", "prio 7 protocol ip ")
     box.shell(OTHER, f"tc qdisc add dev eth0 clsact; {same_priority}")
     with other_agents(has_tcx=False):
-        box.start_agents(settings=init_settings())
+        box.start_agents(settings=init_settings(group=False))
     checks = {host: [one["check"] for one in box.status(host)["warnings"]] for host in box.host_ids}
     assert [host for host in checks if "tc ingress" in checks[host]] == [OTHER]
 

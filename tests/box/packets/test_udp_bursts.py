@@ -35,9 +35,10 @@ RETRY_S: Final = 1  # NOTE_RETRY_NS of csrc/bpf/lib/filter_watch.h
 DATA: Final = random.Random(1).randbytes(20 * FULL_SIZE + 1)
 
 
-def start_agents(box: LabBox, **dataplane: Any) -> RunningPop:
+def start_agents(box: LabBox, *, has_loops: bool = True) -> RunningPop:
     settings: dict[str, Any] = init_settings()
-    settings["dataplane"] |= dataplane
+    if not has_loops:
+        del settings["gossip"]["members"]
     settings["service"] = [{"vip": [*VIPS.values()], "port": names.VIP_PORT, "protocol": "udp"}]
     return RunningPop(box, AGENTS, settings)
 
@@ -108,7 +109,7 @@ def test_bursts_that_gro_has_merged_arrive_as_they_do_without_agents(make_box: M
 def test_filter_that_is_added_later_is_noticed_and_so_is_its_removal(make_box: MakeBox) -> None:
     box = make_box(hosts=2, proxy="none", mtu=MTU, icmp_errors=True)
     with other_agents(has_tcx=False):  # No filter runs before a tcx program.
-        pop = start_agents(box, plane="xdp")
+        pop = start_agents(box, has_loops=False)
 
     def has_arrived() -> bool:
         with suppress(OSError):  # The client reports the ICMP error, and then fragments by itself.

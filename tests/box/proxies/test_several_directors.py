@@ -29,7 +29,7 @@ def start_agents(box):
     documented = tomllib.loads(re.search(r"```toml\n(.*?)```", section, re.DOTALL)[1])
     addresses = {host: names.host_address(host).ipv4 for host in BACKENDS}
     for host, address in addresses.items():
-        settings = init_settings(hand_off=False)
+        settings = init_settings(hand_off=False, group=False)
         settings["host"] |= documented["host"] | {"address": address}
         settings["gossip"]["members"] = sorted(set(addresses.values()) - {address})
         settings["dataplane"] |= documented["dataplane"]

@@ -78,13 +78,8 @@ def test_init_without_a_vip_writes_lines_that_work_when_uncommented(
     config = Config.load(path)
     assert (config.services, config.gossip.group) == ((), DEFAULT_GROUPS[version])
     assert len(config.gossip.members) == (version == 4)  # The host has no IPv6 address.
-    written = path.read_text()
-    path.write_text(written.replace("#plane", "plane"))
-    assert Config.load(path).dataplane.plane == "xdp"
-    # Without `group`, there is no multicast, which that plane needs.
-    lines = (
-        line for line in written.splitlines() if not line.startswith(("# ", "group", "#plane"))
-    )
+    assert config.dataplane.plane == ("xdp" if config.gossip.members else "xsk")
+    lines = (line for line in path.read_text().splitlines() if not line.startswith(("# ", "group")))
     path.write_text("\n".join(line.removeprefix("#") for line in lines))
     config = Config.load(path)
     assert (len(config.services), config.gossip.group, config.gossip.version) == (1, None, version)

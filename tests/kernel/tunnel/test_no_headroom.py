@@ -16,7 +16,7 @@ from tests.golden.fragmenting import fragmented_rows
 from tests.golden.packets import Golden, ethernet, ip, plain_rows, tcp
 from tests.golden.tunnel import tunnelled
 from tests.golden.world import State, golden_world
-from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
+from tests.kernel.dataplane_fixture import STANDING_BY, HostUnderTest, Pair, host_under_test
 from tests.kernel.golden_link import (
     Link,
     client_fragments,
@@ -61,8 +61,9 @@ def run_without_headroom(
     return action, [name for name, count in risen.items() if count]
 
 
-def test_loop_sends_frames_without_headroom(pair: Pair) -> None:
-    with host_under_test(pair[0], plane="xsk", mode="copy") as host:
+@pytest.mark.parametrize("plane", [{"plane": "xsk"}, STANDING_BY], ids=["xsk", "xdp"])
+def test_loop_sends_frames_without_headroom(pair: Pair, plane: dict) -> None:
+    with host_under_test(pair[0], **plane, mode="copy") as host:
         host.set_flood()
         pair[0].run(host.plane.attach_packets)
         for number, ending in enumerate(SENT, 1):

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from pyxdp_gossip.config.config import Config, PeerConfig
+from pyxdp_gossip.config.dataplane import loops_stand_by, uses_loops
 from pyxdp_gossip.config.key_file import Key, generate_key_line, parse_keys
 from pyxdp_gossip.config.timing import PRESETS, Timing
 from pyxdp_gossip.errors import ConfigError
@@ -83,19 +84,24 @@ UNICAST = {"members": ["10.8.0.11", "10.8.0.12"], "port": 7946, "insecure": True
 
 
 @pytest.mark.parametrize(
-    ("table", "keys", "message"),
+    ("keys", "stand_by"),
     [
-        ("dataplane", {"plane": "xdp"}, r"\[dataplane\] plane: .*members"),
-        ("dataplane", {"encapsulation": "vxlan"}, r"\[dataplane\] encapsulation: .*members"),
+        ({}, True),
+        ({"cpus": [0]}, True),
+        ({"busy_poll": True}, False),
+        ({"mode": "zero-copy"}, False),
     ],
 )
-def test_settings_that_conflict_with_members_are_refused(
-    table: str, keys: dict[str, Any], message: str
-) -> None:
-    data = minimal_config()
-    data["gossip"] = UNICAST
-    data[table] = data.get(table, {}) | keys
-    with pytest.raises(ConfigError, match=message) as caught:
+def test_xdp_plane_has_loops_only_with_members(keys: dict[str, Any], stand_by: bool) -> None:
+    config = Config.from_dict({"gossip": UNICAST, "dataplane": {"plane": "xdp"} | keys})
+    assert uses_loops(config.dataplane, config.gossip)
+    assert loops_stand_by(config.dataplane) == stand_by
+    assert not uses_loops(config.dataplane, Config.from_dict(minimal_config()).gossip)
+
+
+def test_format_without_marks_is_refused_without_multicast() -> None:
+    data = minimal_config() | {"gossip": UNICAST, "dataplane": {"encapsulation": "vxlan"}}
+    with pytest.raises(ConfigError, match=r"\[dataplane\] encapsulation: .*members") as caught:
         Config.from_dict(data)
     assert "\n" not in str(caught.value)
 

@@ -206,6 +206,20 @@ def test_services_are_the_usable_addresses_and_ports() -> None:
 
 
 @pytest.mark.parametrize(
+    ("keys", "plane"),
+    [
+        ({}, "xdp"),
+        ({"cpus": [1]}, "xdp"),
+        ({"mode": "zero-copy"}, "xsk"),
+        ({"plane": "xsk"}, "xsk"),
+    ],
+)
+def test_xdp_program_forwards_unless_loops_are_asked_for(keys, plane, tmp_path) -> None:
+    files = AgentFiles(tmp_path, {"dataplane": keys}, OWN, "eth0")
+    assert files.without_services().dataplane.plane == plane
+
+
+@pytest.mark.parametrize(
     ("settings", "hand_off", "check"),
     [
         ({}, True, "http://10.8.0.11:32000/healthz"),

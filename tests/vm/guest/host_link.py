@@ -14,7 +14,13 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.xsk import XskSocket
 from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden.world import CLIENTS, OWN_MAC
-from tests.kernel.dataplane_fixture import DEVICE, OUTSIDE, HostUnderTest, host_under_test
+from tests.kernel.dataplane_fixture import (
+    DEVICE,
+    OUTSIDE,
+    STANDING_BY,
+    HostUnderTest,
+    host_under_test,
+)
 from tests.kernel.earlier_connections import sockets_for
 from tests.kernel.namespaces import Namespace
 from tests.kernel.wire import WAIT_S, Wire, wire
@@ -122,8 +128,10 @@ class Link:
         return [queue.socket for queue in loops.plane._queues]
 
 
-def plane_of(mode: str) -> dict[str, str]:
+def plane_of(mode: str) -> dict[str, Any]:
     """Returns the data path settings for a forwarding mode."""
+    if mode == "stand-by":
+        return STANDING_BY
     return {"plane": "xdp", "mode": "native"} if mode == "xdp" else {"plane": "xsk", "mode": mode}
 
 
@@ -132,6 +140,8 @@ def linked(
     ends: Ends, mode: str, mtu: int = MTU, *, configured_mode: str = "", **changes: Any
 ) -> Iterator[Link]:
     """Attaches the data path with its AF_XDP loop in `mode`, or without a loop for "xdp".
+
+    With "stand-by", it has the settings of `init`.
 
     Args:
         configured_mode: the mode to configure if it differs from `mode`, such as "auto".
@@ -151,7 +161,7 @@ def linked(
         wire(outside, OUTSIDE) as far,
     ):
         inside.run(host.plane.attach_packets)
-        assert host.plane.forwarding == mode
+        assert host.plane.xsk.mode == ("copy" if mode == "stand-by" else mode)
         host.set_flood()
         host.set_agent(True)
         link = Link(host, far)

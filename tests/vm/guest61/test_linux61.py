@@ -189,7 +189,9 @@ def test_dispatcher_of_this_machines_libxdp_forwards_strays(host_link: Ends) -> 
     assert inside.run(links.attached_mode, index) is None
 
 
-@pytest.fixture(scope="module", params=["xdp", "copy"])
+@pytest.fixture(
+    scope="module", params=["xdp", "copy", pytest.param("stand-by", marks=pytest.mark.core)]
+)
 def link(host_link: Ends, request: pytest.FixtureRequest) -> Iterator[Link]:
     """Yields the data path on virtio-net, forwarding in the XDP program or in the AF_XDP loop."""
     with linked(host_link, request.param) as made:

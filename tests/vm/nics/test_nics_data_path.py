@@ -29,6 +29,7 @@ MODES: Final = [  # Each row has the NIC model, the configured mode and the mode
     ("igb", "auto", "copy"),
     ("igb", "zero-copy", "zero-copy"),
     ("igb", "xdp", "xdp"),
+    ("igb", "stand-by", "stand-by"),
     ("vmxnet3", "auto", "copy"),
     ("e1000e", "auto", "skb"),
 ]

@@ -184,11 +184,11 @@ SITUATIONS: Final = (
         box={"multicast": False},
     ),
     of_size(
-        "next hops changed; XDP program alone",
-        'The same without AF_XDP loops (`plane = "xdp"`).',
+        "next hops changed; AF_XDP loops",
+        'The same with `plane = "xsk"`.',
         Event(1, WITHDRAWN),
         Event(11, next_hops(*HOSTS)),
-        settings={"dataplane": {"plane": "xdp"}},
+        settings={"dataplane": {"plane": "xsk"}},
         baseline="real size: next hops changed",
     ),
     of_size(
@@ -223,11 +223,11 @@ SITUATIONS: Final = (
         box={"multicast": False},
     ),
     of_size(
-        "host killed; XDP program alone",
-        'The same without AF_XDP loops (`plane = "xdp"`).',
+        "host killed; AF_XDP loops",
+        'The same with `plane = "xsk"`.',
         Event(1, power_fails(4)),
         Event(1.3, WITHDRAWN),
-        settings={"dataplane": {"plane": "xdp"}},
+        settings={"dataplane": {"plane": "xsk"}},
         baseline="real size: host killed",
     ),
     of_size(

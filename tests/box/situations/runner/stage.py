@@ -69,7 +69,9 @@ PLAYS: Final = {
 
 def settings_of(situation: Situation, hand_off: bool) -> dict[str, Any]:
     """Returns a new copy of the settings that `init` would write, with the situation's own."""
-    tables: dict[str, Any] = init_settings(hand_off=hand_off)
+    tables: dict[str, Any] = init_settings(
+        hand_off=hand_off, group=bool(situation.box.get("multicast", True))
+    )
     for name, own in situation.settings.items():
         tables[name] = own if isinstance(own, list) else tables.get(name, {}) | own
     # The slow proxy runs only for its clients. Without it, its service would lack a listener.
