@@ -31,7 +31,7 @@ from tools import environment
 from tools.paths import ROOT
 
 LOGS: Final = ROOT / "build" / "chaos"
-GOOD, BROKEN, NOT_PLAYED = 0, 1, 2
+GOOD, BROKEN, NOT_PLAYED, LATE = 0, 1, 2, 3
 """The exit statuses."""
 OVERHEAD_S: Final = 300.0
 """The allowance for overhead in the timeout of one seed.
@@ -41,8 +41,8 @@ one without).
 """
 
 
-def play_and_evaluate(seed: int, faults: list[Fault], hand_off: bool) -> tuple[list[str], bool]:
-    """Plays a schedule with and without agents; returns the report and whether the run failed."""
+def play_and_evaluate(seed: int, faults: list[Fault], hand_off: bool) -> tuple[list[str], int]:
+    """Plays a schedule with and without agents; returns the report and the exit status."""
     history, baseline, seen = History(), History(), []
     capture, baseline_capture = hops.Capture(faults, history), hops.Capture(faults, baseline)
     logs = LOGS / f"seed-{seed}"
@@ -75,12 +75,12 @@ def play_and_evaluate(seed: int, faults: list[Fault], hand_off: bool) -> tuple[l
     late = hops.late_groups(without, baseline_stalls, played, stalls)
     lines, resets = verdict.report(seen[0], with_waits=bool(late))
     lines += [f"  {line}" for line in [*harmed, *late, *history.failures]]
-    is_broken = bool(resets or harmed or late or history.failures)
-    if is_broken:
+    status = BROKEN if resets or harmed or history.failures else LATE if late else GOOD
+    if status != GOOD:
         lines.append(f"  logs: {logs.relative_to(ROOT)}")
     else:
         shutil.rmtree(logs)
-    return lines, is_broken
+    return lines, status
 
 
 def all_but_logs(folder: str, files: list[str]) -> list[str]:
@@ -155,15 +155,17 @@ def run_one(
     chosen = schedule(seed, seconds, at_once, faults, without)
     click.echo("\n  ".join([f"seed {seed}, {seconds:g} s:", *map(str, chosen)]))
     try:
-        lines, is_broken = play_and_evaluate(seed, chosen, hand_off)
+        lines, status = play_and_evaluate(seed, chosen, hand_off)
     except BoxError as error:
         click.echo(f"  could not be played: {error}")
         return NOT_PLAYED
     except Exception:  # This is a bug in the test harness, not a failure of the product.
         traceback.print_exc()
         return NOT_PLAYED
-    click.echo("\n".join([*lines, f"seed {seed}: {'a promise broke' if is_broken else 'good'}"]))
-    return BROKEN if is_broken else GOOD
+    click.echo(
+        "\n".join([*lines, f"seed {seed}: {'good' if status == GOOD else 'a promise broke'}"])
+    )
+    return status
 
 
 @click.command()
@@ -186,8 +188,9 @@ def main(
 ) -> None:
     """Injects random, overlapping faults, drawn from each seed (such as 5 or 1-100). Needs root.
 
-    The exit status is 0 if all guarantees held, 1 if one was violated, and 2 if a seed could not be
-    played. The last line of the output is the command that replays the failed seeds.
+    The exit status is 0 if all guarantees held, 1 if one was violated, 2 if a seed could not be
+    played, and 3 if clients only waited too long. The last line of the output is the command that
+    replays the failed seeds.
     """
     chosen = parse_numbers(" ".join(seeds))
     try:
