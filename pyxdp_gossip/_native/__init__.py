@@ -10,7 +10,7 @@ three extension modules:
   * `constants.pxi`: the constants that Python shares with the headers.
   * `owners.pxi`: the owner states.
   * `table.pxi`: the session table. `table_file.py` keeps one in a file, and `table_rebuild.pxi`
-    moves one to a new BPF map or file.
+    moves one to a new BPF map or file. `table_reading.pxi` has its entries and its iterator.
   * `ownership_log.pxi`: the ownership record codec and the digests.
   * `fast_path.pxi`: the fast path for in-order gossip datagrams.
   * `session_keys.pxi`: the keys of sessions.
@@ -19,7 +19,7 @@ three extension modules:
   * `packets.pxi`: the event ring reader, the service table and the counter list.
   * `forwarder.pxi`: the forwarder. `places.pxi` checks its bursts, and those of `rings`.
   * `xsk_loop.pxi`: the AF_XDP loop.
-  * `explain.pxi`: the tracing of one frame.
+  * `explain.pxi`: the tracing, encapsulation and decapsulation of one frame.
   * `quic.pxi`: the QUIC-LB decoder.
   * `layouts.pxi`: the field offsets with which `structs.py` packs the shared C structs.
   * `exact_buffer.pxi`: frame buffers in which sanitizers detect overruns.

@@ -20,7 +20,9 @@ from typing import NamedTuple
 cimport cython
 from cpython.buffer cimport PyBUF_FORMAT, PyBUF_ND, PyBUF_WRITABLE
 from cpython.bytes cimport PyBytes_AsString, PyBytes_FromStringAndSize
+from cpython.object cimport PyObject_GenericSetAttr
 from cpython.ref cimport Py_REFCNT
+from cpython.type cimport PyType_GenericAlloc
 from libc.errno cimport EBADMSG, EINVAL, ENOSPC, errno
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 from libc.stdlib cimport free, malloc, realloc
@@ -73,10 +75,8 @@ cdef int check(int rc) except -1:
     return rc
 
 
-cdef const u8[::1] octets(object data):
-    """Returns a byte view of any contiguous buffer."""
-    if isinstance(data, bytes):
-        return data
+cdef object byte_view(object data):
+    """Returns a `memoryview` of the bytes of any contiguous buffer."""
     if isinstance(data, str):
         raise TypeError(f"{data!r}: expected bytes; convert a session with session_key()")
     view = memoryview(data)
@@ -88,9 +88,14 @@ cdef const u8[::1] octets(object data):
     return view.cast("B")
 
 
+cdef const u8[::1] octets(object data):
+    """Returns a typed view of the bytes of any contiguous buffer."""
+    return data if isinstance(data, bytes) else byte_view(data)
+
+
 cdef bytes content(object data):
     """Returns a buffer as `bytes`, for hot paths where creating a view would cost too much."""
-    return data if type(data) is bytes else bytes(octets(data))
+    return data if type(data) is bytes else byte_view(data).tobytes()
 
 
 cdef const u8 *start(const u8[::1] view) noexcept nogil:
@@ -163,6 +168,7 @@ include "constants.pxi"
 include "session_keys.pxi"
 include "owners.pxi"
 include "table.pxi"
+include "table_reading.pxi"
 include "table_rebuild.pxi"
 include "exact_buffer.pxi"
 include "ownership_log.pxi"

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests `repr`, `in`, indexing and iteration of the compiled classes."""
 
+import dataclasses
+import pickle
+
 import pytest
 
 import pyxdp_gossip as xg
@@ -48,6 +51,40 @@ def test_table_is_indexed_and_iterated_like_a_dict(family, size):
     for key in table:
         assert table.remove(key)
     assert list(table) == []
+
+
+def test_entry_is_a_complete_frozen_dataclass():
+    table = xg.SessionTable(sessions=1)
+    table.owners.void(7)
+    table.put(bytes(8), 7, flags=xg._native.LINGER, opened_at=2**64 - 1, position=4, now_ms=5)
+    entry = table[bytes(8)]
+    assert dataclasses.astuple(entry) == (7, xg._native.LINGER, 1, 2**64 - 1, 4, 5)
+    assert pickle.loads(pickle.dumps(entry)) == dataclasses.replace(entry) == entry
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        entry.owner = 8
+
+
+def test_table_is_true_while_any_slot_is_used(tmp_path):
+    writer = xg.SessionTable.open(tmp_path / "table", sessions=1)
+    tables = writer, xg.SessionTable.open(tmp_path / "table", read_only=True)
+    keys = [number.to_bytes(8) for number in range(writer.capacity // 2)]
+    writer.put_burst(b"".join(keys), 7)
+    writer.owners.deactivate(7)  # Invalid entries count, as for `len`.
+    for key in keys:
+        assert all(tables)
+        writer.remove(key)
+    assert not any(tables)
+    for table in tables:
+        table.close()
+        with pytest.raises(ValueError, match="closed"):
+            bool(table)
+
+
+def test_private_owner_states_equal_those_with_every_host_activated():
+    private, activated = xg.SessionTable(sessions=1).owners, xg.OwnerStates()
+    for host in range(xg._native.HOST_MAX + 1):
+        activated.activate(host)
+        assert private.state(host) == activated.state(host)
 
 
 def test_full_table_names_itself_and_the_remedy():
