@@ -70,6 +70,17 @@ def pack_key6(address not None, port, slot):
     return copy_out(&key, sizeof(key))
 
 
+def pack_session(tuple parts not None, slots not None):
+    """Returns the table key of a session of either family.
+
+    Args:
+        parts: the client's address, its port and the service, as `split_session` returns them.
+        slots: maps each service to its slot.
+    """
+    address, port, service = parts
+    return (pack_key4 if len(address) == 4 else pack_key6)(address, port, slots[service])
+
+
 cdef int read_number(const char **at, char end, int limit) noexcept:
     """Parses a decimal number without leading zeros, followed by `end`. Returns -1 on failure."""
     cdef int number = 0
@@ -111,28 +122,76 @@ cdef bint read_ipv6(const char **at, const char *end, u8 *address) noexcept:
             and memcmp(address, b"\0\0\0\0\0\0\0\0\0\0\xff\xff", 12) != 0)
 
 
-def split_session(text not None):
-    """Parses the client in a session's usual notation, `[PROTOCOL] ADDRESS:PORT -> SERVICE`.
+cdef struct endpoint:
+    u8 address[16]
+    int address_len
+    int port
+
+
+cdef bint read_endpoint(const char **at, const char *end, char after, endpoint *found) noexcept:
+    """Parses `A.B.C.D:PORT` or `[ADDRESS]:PORT`, followed by the character `after`."""
+    cdef bint is_ipv6 = at[0][0] == c'['
+    at[0] += is_ipv6
+    if not (read_ipv6(at, end, found.address) if is_ipv6 else read_ipv4(at, found.address)):
+        return False
+    found.address_len, found.port = 16 if is_ipv6 else 4, read_number(at, after, 65535)
+    return found.port >= 0
+
+
+cdef str read_protocol(const char **at):
+    """Parses an optional `tcp ` or `udp `."""
+    cdef bint is_udp = not strncmp(at[0], "udp ", 4)
+    if is_udp or not strncmp(at[0], "tcp ", 4):
+        at[0] += 4
+    return "udp" if is_udp else "tcp"
+
+
+cdef tuple read_service(const char *at, const char *end, str protocol):
+    """Parses the `VIP:PORT` that ends a text. Returns the same as `split_service`."""
+    cdef endpoint vip
+    if not read_endpoint(&at, end, 0, &vip) or at != end + 1 or vip.port == 0:
+        return None
+    return copy_out(vip.address, vip.address_len), vip.port, protocol
+
+
+cdef const char *ascii_of(object text, const char **end) except NULL:
+    """Returns the characters of an ASCII `str`. Anything else counts as an empty text."""
+    cdef Py_ssize_t length = 0
+    cdef const char *begin = ""
+    if isinstance(text, str) and text.isascii():
+        begin = PyUnicode_AsUTF8AndSize(text, &length)
+    end[0] = begin + length
+    return begin
+
+
+def split_service(text):
+    """Parses a service in its usual notation, `[PROTOCOL] VIP:PORT`.
 
     Returns:
-        The client's address and port as the first (6,) or (18,) bytes of a key, and the text
-        without them. That rest is the same for all clients of one address family and service.
-        Returns None if the text has any other form.
+        The VIP as (4,) or (16,) bytes, the port, and "tcp" or "udp". Returns None for any other
+        value, which `service_of` must then convert or reject.
     """
-    cdef Py_ssize_t length
-    cdef const char *begin = PyUnicode_AsUTF8AndSize(text, &length)
-    cdef const char *at = begin
-    cdef u8 client[18]
-    if not strncmp(at, "tcp ", 4) or not strncmp(at, "udp ", 4):
-        at += 4
-    cdef bint is_ipv6 = at[0] == c'['
-    at += is_ipv6
-    cdef Py_ssize_t before = at - begin, address_len = 16 if is_ipv6 else 4
-    if not (read_ipv6(&at, begin + length, client) if is_ipv6 else read_ipv4(&at, client)):
+    cdef const char *end
+    cdef const char *at = ascii_of(text, &end)
+    protocol = read_protocol(&at)
+    return read_service(at, end, protocol)
+
+
+def split_session(text):
+    """Parses a session in its usual notation, `[PROTOCOL] ADDRESS:PORT -> VIP:PORT`.
+
+    Returns:
+        The client's address as (4,) or (16,) bytes, its port, and the service as `split_service`
+        returns it. Returns None for any other value, which `session_of` must then convert or
+        reject.
+    """
+    cdef const char *end
+    cdef const char *at = ascii_of(text, &end)
+    cdef endpoint client
+    protocol = read_protocol(&at)
+    if not read_endpoint(&at, end, c' ', &client) or strncmp(at, "-> ", 3):
         return None
-    cdef int port = read_number(&at, c' ', 65535)
-    if port < 0 or strncmp(at, "-> ", 3):
+    service = read_service(at + 3, end, protocol)
+    if service is None or len(service[0]) != client.address_len:
         return None
-    client[address_len], client[address_len + 1] = port >> 8, port & 0xff
-    rest = text[at - begin:]
-    return client[:address_len + 2], text[:before] + rest if before else rest
+    return copy_out(client.address, client.address_len), client.port, service

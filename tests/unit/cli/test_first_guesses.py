@@ -124,7 +124,7 @@ def test_wrong_call_gives_an_error_that_names_what_was_expected(
 NUMBER = st.sampled_from(["0", "00", "1", "01", "9", "99", "255", "256", "65535", "65536", "", "a"])
 
 
-def assert_parsed_as_by_session_key(text: str) -> None:
+def assert_parsed_as_by_session_parse(text: str) -> None:
     services = [
         f"{protocol} {vip}:443"
         for protocol in ("tcp", "udp")
@@ -139,7 +139,7 @@ def assert_parsed_as_by_session_key(text: str) -> None:
         )
     }
     try:
-        alone = xg.session_key(text, services)
+        alone = xg.session_key(xg.Session.parse(text), services)
     except ValueError as error:
         with pytest.raises(ValueError, match=re.escape(str(error))):
             xg.session_keys([*known[8], *known[24], text], services)
@@ -149,9 +149,13 @@ def assert_parsed_as_by_session_key(text: str) -> None:
 
 @settings(max_examples=examples(1000))
 @given(st.lists(NUMBER, min_size=5, max_size=5), st.sampled_from(["", "tcp ", "udp ", " "]))
-def test_session_keys_parses_each_text_as_session_key_does(numbers: list[str], before: str) -> None:
+def test_session_keys_parses_each_text_as_session_parse_does(
+    numbers: list[str], before: str
+) -> None:
     """This holds for any text, including text that is not a valid session."""
-    assert_parsed_as_by_session_key("{}{}.{}.{}.{}:{} -> 198.51.100.1:443".format(before, *numbers))
+    assert_parsed_as_by_session_parse(
+        "{}{}.{}.{}.{}:{} -> 198.51.100.1:443".format(before, *numbers)
+    )
 
 
 @pytest.mark.parametrize(
@@ -164,10 +168,10 @@ def test_session_keys_parses_each_text_as_session_key_does(numbers: list[str], b
         "[::00009]:1", "10.0.0.9:1", "10.0.0.9:1 tcp", "10.0.0.9:1 [",
     ],
 )  # fmt: skip
-def test_session_keys_parses_ipv6_as_session_key_does(client: str) -> None:
+def test_session_keys_parses_ipv6_as_session_parse_does(client: str) -> None:
     for before in ("", "udp "):
         for vip in ("198.51.100.1", "[2001:db8::1]"):
-            assert_parsed_as_by_session_key(f"{before}{client} -> {vip}:443")
+            assert_parsed_as_by_session_parse(f"{before}{client} -> {vip}:443")
 
 
 def test_session_keys_concatenates_the_individual_keys() -> None:

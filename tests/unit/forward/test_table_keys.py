@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests which keys a table accepts, and how `session_key` finds a service's slot."""
 
+import itertools
 import pickle
 import random
 from unittest import mock
@@ -78,3 +79,39 @@ def test_numpy_integer_is_a_port():
     session = xg.Session.tcp(("203.0.113.1", np.int64(5000)), service)
     assert type(session.client_port) is int
     assert xg.session_key(session, service) == xg.session_key(SESSIONS[4][0], SERVICES)
+
+
+PROTOCOLS = ["", "tcp ", "udp ", "UDP ", "udp  ", " ", "sctp ", "tcp udp "]
+ENDPOINTS = [
+    *SERVICES, "198.51.100.1:0", "198.51.100.1:0443", "198.51.100.1:65535", "198.51.100.1:65536",
+    "198.51.100.1:443 ", "198.51.100.1:443\0", "198.51.100.1:443\0x", "198.51.100.1:443x",
+    "198.51.100.1:", "198.51.100.1", "198.51.100.01:443", "198.51.100.256:443", "[::1]:443", "[",
+    "[::ffff:198.51.100.1]:443", "[2001:db8:100::1%eth0]:443", "[198.51.100.1]:443", "\ud800", "",
+]  # fmt: skip
+
+
+def outcome(call, parse, text):
+    try:
+        return call(parse(text))
+    except (KeyError, ValueError) as error:
+        return repr(error)
+
+
+def test_session_text_gives_the_key_or_error_of_the_parsed_session():
+    def key_of(session):
+        return xg.session_key(session, [*SERVICES, f"udp {SERVICES[0]}"])
+
+    for parts in itertools.product(PROTOCOLS, ENDPOINTS, [" -> ", "->", " ->  ", " "], ENDPOINTS):
+        text = "".join(parts)
+        assert outcome(key_of, str, text) == outcome(key_of, xg.Session.parse, text), text
+
+
+def test_service_text_gives_the_struct_or_error_of_the_parsed_service():
+    pack = forwarder.pack_services
+    for text in map("".join, itertools.product(PROTOCOLS, ENDPOINTS)):
+        assert outcome(pack, str, text) == outcome(pack, xg.Service.parse, text), text
+
+
+def test_missing_service_is_named():
+    with pytest.raises(KeyError, match=r"udp \[2001:db8:100::1\]:443 is not among"):
+        xg.session_key(f"udp {SESSIONS[6][0]}", SERVICES)
