@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-# Traces or encapsulates a single frame, for the operator's tools. core.pyx includes this file.
+# Traces, encapsulates or decapsulates a single frame. core.pyx includes this file.
 
 cdef extern from "packet/packet_parse.h" nogil:
     enum:
@@ -24,6 +24,10 @@ cdef extern from "packet/header_template.h" nogil:
                           const xg_packet *packet, u8 mark, u32 inner_sum) noexcept
     int xg_sum_for(const xg_template *tmpl, const void *l3, const void *end,
                    const xg_packet *packet, u32 *sum) noexcept
+
+
+cdef extern from "forward/template_match.h" nogil:
+    bint xg_template_matches(const xg_template *tmpl, const u8 *frame, size_t length) noexcept
 
 
 cdef extern from "forward/explain.h" nogil:
@@ -295,3 +299,17 @@ def apply_template(template not None, frame not None, u8 mark=0):
     memcpy(PyBytes_AsString(whole), out.start, tmpl.len)
     memcpy(PyBytes_AsString(whole) + tmpl.len, given.content + packet.l3_offset, inner_len)
     return whole
+
+
+def strip_template(bytes template not None, bytes frame not None):
+    """Returns the packet behind a template's outer headers. This reverses `apply_template`.
+
+    Raises:
+        ValueError: the frame does not have these headers.
+    """
+    cdef const xg_template *tmpl = <const xg_template *><const char *>template
+    cdef _ExactBuffer given = exact_copy(frame, 0)
+    need("template", len(template), sizeof(xg_template))
+    if not xg_template_matches(tmpl, given.content, given.length):
+        raise ValueError(f"the headers {frame[:tmpl.len].hex()} do not match this template")
+    return copy_out(given.content + tmpl.len, given.length - tmpl.len)
