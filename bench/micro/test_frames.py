@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Measures building and applying a header template, and forwarding a burst of strays."""
+"""Measures the calls of a header template, building a forwarder, and forwarding strays."""
 
 from __future__ import annotations
 
+import socket
 import struct
 from collections.abc import Callable
 from ipaddress import IPv4Address
@@ -92,6 +93,31 @@ def test_apply(paired: Timed, frame_len: int, peer: str) -> None:
     theirs = peers[peer]
     assert len(ours.apply(packet)) == len(theirs())
     paired(f"HeaderTemplate.apply, {frame_len} bytes", lambda: ours.apply(packet), peer, theirs)
+
+
+@pytest.mark.parametrize("frame_len", FRAME_LENS)
+def test_strip(paired: Timed, frame_len: int) -> None:
+    """Decapsulates one frame. The floor checks nothing."""
+    ours = template()
+    sent = ours.apply(frame(FIRST_PORT, frame_len))
+    assert ours.strip(sent) == sent[OUTER_LEN:]
+    paired(
+        f"HeaderTemplate.strip, {frame_len} bytes", lambda: ours.strip(sent),
+        "slicing the bytes", lambda: sent[OUTER_LEN:],
+    )  # fmt: skip
+
+
+@pytest.mark.parametrize("count", [2, 2048])
+def test_build_forwarder(paired: Timed, count: int) -> None:
+    """Builds a forwarder for 200 hosts. The floor packs VIPs and ports that are already apart."""
+    endpoints = [(f"198.51.100.{number % 256}", 443 + number // 256) for number in range(count)]
+    services = [f"{vip}:{port}" for vip, port in endpoints]
+    table, templates = SessionTable(sessions=1), {host: template() for host in range(200)}
+    paired(
+        f"Forwarder.build, {count:,} services",
+        lambda: Forwarder.build(OWN, services, table, templates=templates),
+        "inet_aton", lambda: [socket.inet_aton(vip) + port.to_bytes(2) for vip, port in endpoints],
+    )  # fmt: skip
 
 
 @pytest.mark.parametrize("frame_len", FRAME_LENS)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Measures how long `session_keys` takes for each form of a session."""
+"""Measures how long `session_key` and `session_keys` take for each form of a session."""
 
 from __future__ import annotations
 
@@ -17,6 +17,18 @@ FAMILIES: Final = {
     4: (socket.AF_INET, "203.0.113.{}", "198.51.100.1"),
     6: (socket.AF_INET6, "2001:db8::{}", "2001:db8:100::1"),
 }
+
+
+@pytest.mark.parametrize("count", [2, 2048])
+def test_session_key(paired: Timed, count: int) -> None:
+    """The floor packs an address and a port that are already apart, and looks up no service."""
+    services = [f"198.51.100.1:{port}" for port in range(1, 1 + count)]
+    client, port = "203.0.113.9", 51000
+    session = f"{client}:{port} -> {services[-1]}"
+    paired(
+        f"session_key, {count:,} services", lambda: xg.session_key(session, services),
+        "inet_pton", lambda: socket.inet_pton(socket.AF_INET, client) + port.to_bytes(2),
+    )  # fmt: skip
 
 
 @pytest.mark.parametrize("form", ["texts", "objects"])

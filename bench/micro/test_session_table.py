@@ -1,17 +1,20 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Measures single and burst calls on a session table that fits in the CPU cache."""
+"""Measures calls on a session table that fits in the CPU cache, and first steps in a large one."""
 
 from __future__ import annotations
 
 import random
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Final
 
 import pytest
 
 from bench.micro.conftest import SEED, Timed
-from pyxdp_gossip._native import OwnerStates, SessionTable, buckets_for
+from pyxdp_gossip._native import OWNER_STATES_BYTES, OwnerStates, SessionTable, buckets_for
 
 SESSIONS: Final = 1 << 14
+MILLION: Final = 1_000_000
 BURST: Final = 64
 OWNER: Final = 1
 # A key is a random client address and port, followed by zeros for service slot 0 and padding.
@@ -103,3 +106,48 @@ def test_find_floor(filled: Filled, timed: Timed, what: str) -> None:
     """Copies a burst of keys, as a lower bound."""
     burst = b"".join(filled.absent)
     timed(name(what, filled), lambda: bytearray(burst), BURST, "key", case="floor: the keys copied")
+
+
+def test_owner(filled: Filled, paired: Timed) -> None:
+    """Looks up single sessions."""
+    table, keys, owners = filled.table, filled.keys, dict.fromkeys(filled.keys, OWNER)
+    paired(
+        name("table[key].owner", filled), lambda: [table[key].owner for key in keys],
+        "dict", lambda: [owners[key] for key in keys],
+        items=SESSIONS, unit="key",
+    )  # fmt: skip
+
+
+def test_create(paired: Timed) -> None:
+    """Creates a small table with its own owner states, whose memory the floor allocates."""
+    paired(
+        "SessionTable(sessions=100)", lambda: SessionTable(sessions=100),
+        "bytearray", lambda: bytearray(OWNER_STATES_BYTES),
+    )  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def million() -> dict[bytes, int]:
+    return {number.to_bytes(8): OWNER for number in range(MILLION)}
+
+
+@pytest.fixture
+def reader(million: dict[bytes, int], tmp_path: Path) -> Iterator[SessionTable]:
+    with SessionTable.open(tmp_path / "table", sessions=MILLION) as writer:
+        writer.put_burst(b"".join(million), OWNER)
+    with SessionTable.open(tmp_path / "table", read_only=True) as table:
+        yield table
+    (tmp_path / "table").unlink()
+
+
+def test_first_key(million: dict[bytes, int], paired: Timed) -> None:
+    table = SessionTable(sessions=MILLION)
+    table.put_burst(b"".join(million), OWNER)
+    paired(
+        "next(iter(table)), a million sessions", lambda: next(iter(table)),
+        "dict", lambda: next(iter(million)),
+    )  # fmt: skip
+
+
+def test_bool_of_reader(million: dict[bytes, int], reader: SessionTable, paired: Timed) -> None:
+    paired("bool(reader), a million sessions", lambda: bool(reader), "dict", lambda: bool(million))
