@@ -1,6 +1,11 @@
 # SPDX-License-Identifier: BSD-2-Clause
 # Defines a table's entries, and the iterator over its keys. core.pyx includes this file.
 
+cdef extern from "Python.h":
+    # Cython's own declaration passes a PyObject *, which GCC 14 rejects.
+    object PyType_GenericAlloc(PyTypeObject *kind, Py_ssize_t items)
+
+
 cdef enum:
     KEYS_PER_STEP = 64  # An iterator copies this many keys at once, which takes a microsecond.
 
@@ -21,7 +26,7 @@ class Entry:
 
 cdef object new_entry(u64 meta, const xg_session_cold *cold):
     """Creates an Entry without its `__init__`, which takes ten times as long as the lookup."""
-    entry = PyType_GenericAlloc(Entry, 0)
+    entry = PyType_GenericAlloc(<PyTypeObject *>Entry, 0)
     PyObject_GenericSetAttr(entry, "owner", xg_meta_owner(meta))
     PyObject_GenericSetAttr(entry, "flags", xg_meta_flags(meta) & XG_META_LINGER)
     PyObject_GenericSetAttr(entry, "epoch", xg_meta_epoch(meta))
