@@ -69,9 +69,12 @@ $(VENV)/.packages: pyproject.toml $(CONSTRAINTS) | compilers
 	@$(INSTALL) -r $(VENV)/requirements.txt
 	@touch $@
 
+# pip compiles everything again. No extension includes a file of csrc/bpf (tests/test_layering.py).
+BUILD_ALL := echo "compiling C, Cython and BPF, which takes a minute or two" && \
+	$(PIP) install --no-build-isolation --no-deps -e .
+BUILD_BPF := echo "compiling BPF" && $(BIN)/python setup.py -q build_bpf
 $(VENV)/.built: $(VENV)/.packages $(NATIVE_SOURCES) | compilers
-	@echo "compiling C, Cython and BPF, which takes a minute or two"
-	@$(PIP) install --no-build-isolation --no-deps -e .
+	@$(if $(filter-out csrc/bpf/%,$?),$(BUILD_ALL),$(BUILD_BPF))
 	@touch $@
 
 # With status 2, the demo could not start, and has printed why.

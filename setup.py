@@ -11,7 +11,7 @@ import sys
 import sysconfig
 from pathlib import Path
 
-from setuptools import Extension, setup
+from setuptools import Command, Extension, setup
 from setuptools.command.build_ext import build_ext
 
 ROOT = Path(__file__).resolve().parent
@@ -80,13 +80,26 @@ def build_bpf(target_dir: Path) -> None:
         (target_dir / f"{name}.bpf.o.new").replace(target_dir / f"{name}.bpf.o")
 
 
+class BuildBpf(Command):
+    """Compiles only the BPF objects, into the package directory."""
+
+    def initialize_options(self) -> None:
+        pass
+
+    def finalize_options(self) -> None:
+        pass
+
+    def run(self) -> None:
+        require_packages()
+        build_bpf(ROOT / "pyxdp_gossip" / "bpf")
+
+
 class BuildAll(build_ext):
     """A `build_ext` command that also compiles the BPF objects into the package directory."""
 
     def run(self) -> None:
-        require_packages()
+        self.run_command("build_bpf")
         write_struct_fields()
-        build_bpf(ROOT / "pyxdp_gossip" / "bpf")
         if not self.inplace and not self.editable_mode:
             built = Path(self.build_lib) / "pyxdp_gossip" / "bpf"
             built.mkdir(parents=True, exist_ok=True)
@@ -126,12 +139,14 @@ def write_struct_fields() -> None:
     (ROOT / "pyxdp_gossip" / "_native" / "struct_fields.h").write_text("".join(lines))
 
 
-# The BPF programs are excluded, because clang compiles them for the kernel.
-C_SOURCES = sorted(
-    str(path.relative_to(ROOT))
-    for path in (ROOT / "csrc").glob("*/*.c")
-    if path.parent.name != "bpf"
-)
+def user_space_files(pattern: str) -> list[str]:
+    """Returns the matching files of csrc/, without those that clang compiles for the kernel."""
+    paths = (path.relative_to(ROOT) for path in (ROOT / "csrc").rglob(pattern))
+    return sorted(str(path) for path in paths if not path.is_relative_to("csrc/bpf"))
+
+
+C_SOURCES = user_space_files("*.c")
+C_HEADERS = user_space_files("*.h")
 
 # The Debian package uses the stable ABI to support every Python from 3.11 on. Other builds do not,
 # because lookups are faster without it.
@@ -145,7 +160,7 @@ NATIVE = Extension(
         *C_SOURCES,
     ],
     depends=[
-        *sorted(str(path.relative_to(ROOT)) for path in (ROOT / "csrc").rglob("*.h")),
+        *C_HEADERS,
         "pyxdp_gossip/_native/core.pxd",
         *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("pyxdp_gossip/_native/*.pxi")),
     ],
@@ -163,7 +178,7 @@ NATIVE = Extension(
         "-flto",  # Codec, merge and table form one loop, which is a third faster with LTO.
         *EXTRA_FLAGS,
     ],
-    extra_link_args=["-flto"],
+    extra_link_args=["-flto=auto"],
 )
 
 RINGS = Extension(
@@ -179,10 +194,7 @@ RINGS = Extension(
             f"pyxdp_gossip/_native/udp_{name}.pxi"
             for name in ("queues", "leases", "port", "endpoint")
         ),
-        *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("csrc/udp/*.h")),
-        "csrc/io/tx_relay.h",
-        "csrc/raw/raw_send.h",
-        *(f"csrc/packet/{name}.h" for name in ("packet_parse", "udp_flows")),
+        *C_HEADERS,
     ],
     include_dirs=["csrc"],
     define_macros=STABLE_ABI,
@@ -194,6 +206,6 @@ setup(
     version=runpy.run_path(str(ROOT / "packages" / "version.py"))["write_version"](ROOT),
     ext_modules=[NATIVE, RINGS],
     cffi_modules=["pyxdp_gossip/_native/libxdp_build.py:ffibuilder"],
-    cmdclass={"build_ext": BuildAll},
+    cmdclass={"build_bpf": BuildBpf, "build_ext": BuildAll},
     options={"bdist_wheel": {"py_limited_api": "cp311"}} if IS_STABLE_ABI else {},
 )
