@@ -1,12 +1,22 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests which modules an agent imports, because each costs startup time and memory."""
+"""Tests that an agent's start has no needless import or wait."""
 
 from __future__ import annotations
 
 import re
+import sys
 
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.unit.agent.unwanted_modules import NOT_FOR_AGENTS
+
+WITHOUT_POLLS = """
+import sys
+from pyxdp_gossip.__main__ import main
+from pyxdp_gossip.cli.run import daemon
+daemon.POLL_S = 3600
+del sys.argv[1 : sys.argv.index("run")]
+main()
+"""
 
 
 def test_agent_imports_no_unneeded_modules(lone_agent: AgentHost) -> None:
@@ -20,3 +30,7 @@ def test_agent_imports_no_unneeded_modules(lone_agent: AgentHost) -> None:
     loaded = set(re.findall(r"^import time:.*\| +(\S+)$", stderr, re.MULTILINE))
     assert "pyxdp_gossip.agent.agent" in loaded
     assert not NOT_FOR_AGENTS & loaded
+
+
+def test_ready_file_is_written_when_the_join_ends(lone_agent: AgentHost) -> None:
+    lone_agent.stop(lone_agent.start_synced(through=(sys.executable, "-c", WITHOUT_POLLS)))
