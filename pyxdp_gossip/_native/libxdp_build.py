@@ -40,6 +40,7 @@ ffibuilder.cdef(
     int bpf_map__reuse_fd(struct bpf_map *map, int fd);
     int bpf_program__fd(const struct bpf_program *program);
     int bpf_program__set_flags(struct bpf_program *program, uint32_t flags);
+    int bpf_program__set_autoload(struct bpf_program *program, bool autoload);
     int bpf_program__set_type(struct bpf_program *program, int type);
     int bpf_program__set_expected_attach_type(struct bpf_program *program, int type);
     int bpf_program__set_attach_target(struct bpf_program *program, int fd, const char *function);

@@ -172,7 +172,7 @@ def _read(
         )
     stack.callback(link.close)
     sizes = {"sessions4": stamp.buckets4 + 1, "sessions6": stamp.buckets6 + 1}
-    program = BpfObject("redirect", max_entries=sizes, adopted=maps)
+    program = BpfObject("redirect", max_entries=sizes, adopted=maps, only="xg_query")
     stack.callback(program.close)
     config = ConfigStruct.unpack(maps["config"].contents())
     receiver = receiver_of(config, maps["peers"])

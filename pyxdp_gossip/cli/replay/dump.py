@@ -16,7 +16,7 @@ from pyxdp_gossip.forward.forwarder import unpack_services
 from pyxdp_gossip.forward.hand_off import HandOffRules
 from pyxdp_gossip.forward.templates import HeaderTemplate
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies
-from pyxdp_gossip.session import Service, unpacked16
+from pyxdp_gossip.session import Service, format_address, unpacked16
 
 
 def state_of(live: LiveTables, sessions_max: int) -> dict[str, Any]:
@@ -132,7 +132,7 @@ def _sessions(
             yield {
                 "client": str(ip_address(client)),
                 "client_port": port,
-                "vip": str(services[slot].vip),
+                "vip": format_address(services[slot].vip),
                 "port": services[slot].port,
                 "protocol": services[slot].protocol,
                 "owner": "unowned" if owner == UNOWNED else owner,
