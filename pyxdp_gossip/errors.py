@@ -89,6 +89,8 @@ def format_count(number: int, noun: str) -> str:
 
 def printable(text: str) -> str:
     """Escapes control characters, so that a file name or a value cannot control the terminal."""
+    if text.replace("\n", "").isprintable():  # This is far faster for a long listing.
+        return text
     return "".join(
         char if char.isprintable() or char in "\n\t" else repr(char)[1:-1] for char in text
     )
