@@ -45,6 +45,16 @@ def test_status(timed: Timed, node: xg.RemoteNode) -> None:
     timed("RemoteNode.status()", node.status, 1, "call")
 
 
+@pytest.mark.parametrize("settings", [init_settings, readme_settings], ids=["few", "many"])
+def test_find(timed: Timed, settings: Callable[[], dict[str, Any]]) -> None:
+    """Searches for a client without sessions, for which the agent reads its whole table."""
+    with Box(hosts=1, clients=0) as box:
+        box.start_agents(settings=settings())
+        remote = xg.RemoteNode(box.agent(1).config)
+        what = f"RemoteNode.find(address), {len(remote.stats().services):,} services"
+        timed(what, lambda: remote.find("203.0.113.9"), 1, "call")
+
+
 def test_round_trip_floor(timed: Timed, tmp_path: Path) -> None:
     """Connects to another Python process, which returns one line."""
     path = str(tmp_path / "echo.sock")

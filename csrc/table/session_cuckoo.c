@@ -47,6 +47,9 @@ static void move_entry(struct xg_session_table *t, __u32 from, __u32 to)
 	set_key(t, to, entry_at(t, from));
 	t->cold[to] = t->cold[from];
 	set_meta(t, to, meta ^ (__u64)XG_META_DISPLACED << XG_META_FLAGS_SHIFT);
+	/* With the release store, a search that reads an overwritten item also sees the counter
+	 * that reveals it. */
+	__atomic_store_n(&t->move_log[moves % XG_MOVES_LOGGED], to, __ATOMIC_RELEASE);
 	/* The release store makes the copy visible before the move counter changes. */
 	__atomic_store_n(&t->header->moves, moves + 1, __ATOMIC_RELEASE);
 	/* set_meta() is also a release, so the counter changes before the old slot is cleared. */

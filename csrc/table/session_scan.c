@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: BSD-2-Clause */
 /*
- * Finds the entries of certain owners in a session table, by the index or by a scan.
+ * Finds the entries of certain owners or of one client in a session table, by index or by a scan.
  */
 #include "table/session_scan.h"
 #include "table/session_slots.h"
 
 #include <errno.h>
 #include <stdlib.h>
+#include <string.h>
 
 /* ---- One owner ---- */
 
@@ -157,4 +158,74 @@ __u64 xg_session_table_scan_keys(const struct xg_session_table *t, struct xg_sca
 	while (xg_session_table_scan(t, scan, keys + found * t->key_words, &meta) != XG_NO_SLOT)
 		found += (!lost_only || is_lost(t, meta)) && (!tags || has_tag(tags, meta));
 	return found;
+}
+
+/* ---- One client ---- */
+
+/* The number of slots that a search reads before it follows the moves, in some microseconds. */
+#define SEARCH_STEP_SLOTS 4096
+
+struct client_search {
+	__u64 address[2];	/* The first words of the client's keys, under `mask`. */
+	__u64 mask[2];
+	__u64 *keys;
+	__u64 room;
+	__u64 count;
+	__u64 moves;		/* The move counter, as far as the search has followed it. */
+};
+
+static inline void search_slot(const struct xg_session_table *t, struct client_search *search,
+			       __u32 slot)
+{
+	const __u64 *entry = entry_at(t, slot);
+
+	if ((XG_LOAD64(entry) & search->mask[0]) != search->address[0] ||
+	    (XG_LOAD64(entry + 1) & search->mask[1]) != search->address[1] ||
+	    !is_used(meta_at(t, slot)))
+		return;
+	if (search->count < search->room)
+		copy_key(t, slot, search->keys + search->count * t->key_words);
+	search->count++;
+}
+
+/* Searches the slots to which entries have moved. Returns false if the log has wrapped. */
+static bool follow_moves(const struct xg_session_table *t, struct client_search *search)
+{
+	for (;; search->moves++) {
+		const __u32 *item = &t->move_log[search->moves % XG_MOVES_LOGGED];
+		__u32 slot;
+
+		/* A search that has read a vacated slot must see that move in the counter. This is
+		 * step 4 in packet/session_lookup.h, and the acquire load is step 2. */
+		__atomic_thread_fence(__ATOMIC_ACQUIRE);
+		if (__atomic_load_n(&t->header->moves, __ATOMIC_ACQUIRE) == search->moves)
+			return true;
+		/* The acquire load keeps the counter below from being older than the item. */
+		slot = __atomic_load_n(item, __ATOMIC_ACQUIRE);
+		if (xg_session_table_moves(t) - search->moves >= XG_MOVES_LOGGED)
+			return false;
+		search_slot(t, search, slot);
+	}
+}
+
+__s64 xg_session_table_client_keys(const struct xg_session_table *t, const void *address,
+				   __u64 *keys, __u64 room)
+{
+	const size_t address_len = t->key_words == 1 ? 4 : 16;
+	struct client_search search = { .keys = keys, .room = room };
+
+	memcpy(search.address, address, address_len);
+	memset(search.mask, 0xff, address_len);
+	/* With the acquire load, the search sees the result of all earlier moves. */
+	search.moves = __atomic_load_n(&t->header->moves, __ATOMIC_ACQUIRE);
+	for (__u32 slot = 0; slot < slots_of(t);) {
+		const __u32 left = slots_of(t) - slot;
+		const __u32 end = slot + (left < SEARCH_STEP_SLOTS ? left : SEARCH_STEP_SLOTS);
+
+		while (slot < end)
+			search_slot(t, &search, slot++);
+		if (!follow_moves(t, &search))
+			return -EAGAIN;
+	}
+	return (__s64)search.count;
 }

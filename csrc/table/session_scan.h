@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: BSD-2-Clause */
 /*
- * Finds the entries of certain owners in a session table.
+ * Finds the entries of certain owners, or of one client, in a session table.
  *
  * The table of a large POP takes a tenth of a second or more to read, and only one entry in several
  * hundred is this host's own. So the writer keeps an index of one owner's entries, with a bit for
@@ -56,5 +56,18 @@ __u32 xg_session_table_scan(const struct xg_session_table *table, struct xg_scan
  * or a bitmap that selects keys by the top XG_SCAN_TAG_BITS of their hash. */
 __u64 xg_session_table_scan_keys(const struct xg_session_table *table, struct xg_scan *scan,
 				 bool lost_only, const __u8 *tags, __u64 *keys);
+
+/*
+ * (reader, in the writer's process) Packs the first `room` keys that have a client's `address` into
+ * `keys`. The address has 4 or 16 bytes.
+ *
+ * The search reads the whole table once, and also each slot to which an entry moves meanwhile. So
+ * it misses no entry that exists throughout the call. It may repeat keys, and return those of
+ * invalid or removed entries.
+ *
+ * Returns the number of keys, which may exceed `room`, or -EAGAIN if the move log has wrapped.
+ */
+__s64 xg_session_table_client_keys(const struct xg_session_table *table, const void *address,
+				   __u64 *keys, __u64 room);
 
 #endif

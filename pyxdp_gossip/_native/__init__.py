@@ -11,6 +11,7 @@ three extension modules:
   * `owners.pxi`: the owner states.
   * `table.pxi`: the session table. `table_file.py` keeps one in a file, and `table_rebuild.pxi`
     moves one to a new BPF map or file. `table_reading.pxi` has its entries and its iterator.
+    `table_search.pxi` finds a client's sessions.
   * `ownership_log.pxi`: the ownership record codec and the digests.
   * `fast_path.pxi`: the fast path for in-order gossip datagrams.
   * `session_keys.pxi`: the keys of sessions.

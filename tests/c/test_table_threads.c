@@ -7,12 +7,14 @@
  */
 #undef NDEBUG
 #include <assert.h>
+#include <errno.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
 #include "table/session_idle.h"
+#include "table/session_scan.h"
 #include "table/session_slots.h"
 #include "table/session_table.h"
 
@@ -21,6 +23,7 @@
 #define CHURN 125u	/* The number of short-lived sessions. All sessions fill 88 % of slots. */
 #define CHURN_KEYS 600u
 #define HOSTS 50u
+#define REPEATS_MAX 64	/* The room for the keys of one search. */
 
 static struct xg_owner_state owners[XG_OWNERS];
 static const __u64 hash_key[2] = { 1, 2 };
@@ -77,6 +80,25 @@ static void *read_all(void *argument)
 	return NULL;
 }
 
+/* Searches for the permanent sessions by their addresses, which no two sessions share. */
+static void *search_all(void *unused)
+{
+	const size_t key_words = table->key_words, key_len = key_words * sizeof(__u64);
+
+	for (__u64 number = 0; !__atomic_load_n(&done, __ATOMIC_RELAXED); number++) {
+		__u64 words[XG_KEY_WORDS_MAX], keys[REPEATS_MAX * XG_KEY_WORDS_MAX];
+		bool is_found = false;
+		__s64 count;
+
+		key_of(number % STEADY, words);
+		count = xg_session_table_client_keys(table, words, keys, REPEATS_MAX);
+		for (__s64 i = 0; i < count && i < REPEATS_MAX; i++)
+			is_found |= !memcmp(keys + i * key_words, words, key_len);
+		assert(is_found || count == -EAGAIN || count > REPEATS_MAX);
+	}
+	return unused;
+}
+
 static void churn(unsigned long rounds)
 {
 	__u64 ring[CHURN], words[XG_KEY_WORDS_MAX];
@@ -105,7 +127,7 @@ static void churn(unsigned long rounds)
 
 static void run(unsigned long rounds)
 {
-	pthread_t readers[READERS];
+	pthread_t readers[READERS], searcher;
 	unsigned int seeds[READERS];
 
 	assert(xg_session_table_create(&table, family, 64, NULL, 0, owners, hash_key) == 0);
@@ -116,10 +138,12 @@ static void run(unsigned long rounds)
 		seeds[i] = i + 1;
 		assert(pthread_create(&readers[i], NULL, read_all, &seeds[i]) == 0);
 	}
+	assert(pthread_create(&searcher, NULL, search_all, NULL) == 0);
 	churn(rounds);
 	__atomic_store_n(&done, 1, __ATOMIC_RELAXED);
 	for (unsigned int i = 0; i < READERS; i++)
 		pthread_join(readers[i], NULL);
+	pthread_join(searcher, NULL);
 	assert(xg_session_table_moves(table) > rounds / 10);
 	xg_session_table_destroy(table);
 }

@@ -4,27 +4,54 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import Future, wait
+import threading
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from pyxdp_gossip.agent.network.peers import Peers
 from pyxdp_gossip.agent.network.probes import Probes
-from pyxdp_gossip.event_records import EventRecord
 from pyxdp_gossip.gossip.events import SocketQueryAnswered, SocketQueryWanted
 from pyxdp_gossip.gossip.reset.socket_queries import TIMEOUT_NS, TRIES
 from pyxdp_gossip.session import KernelView, Service
-from pyxdp_gossip.units import NS_PER_S
 
 # The number of queries sent at once. The limit leaves capacity for the gossip core's own queries.
 BATCH: Final = 256
+# A caller that waits for replies wakes the agent at this interval. The agent would otherwise read
+# them only after its coalescing delay, which is ten times as long.
+WAKE_S: Final = 0.002
 
-Query = tuple[int, EventRecord]
-"""A host id, and the session to query that host for."""
+Query = tuple[int, bytes]
+"""A host id, and the packed record of the session to query that host for."""
+
+
+class Replies:
+    """Collects the results of `count` queries in the agent's thread, for another thread.
+
+    A result is whether the host has a socket for the session, or None if the host is not active.
+    """
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        self._results: dict[Query, bool | None] = {}
+        self._is_complete = threading.Event()
+
+    def add(self, query: Query, result: bool | None) -> None:
+        """Records the result of a query."""
+        self._results[query] = result
+        if len(self._results) == self._count:
+            self._is_complete.set()
+
+    def wait(self, wake: Callable[[], None]) -> dict[Query, bool | None]:
+        """Waits for all results or for a query's timeout, and returns those that have arrived."""
+        deadline = time.monotonic_ns() + TIMEOUT_NS
+        while not self._is_complete.wait(WAKE_S) and time.monotonic_ns() < deadline:
+            wake()
+        return self._results.copy()
 
 
 class OwnerConfirmer:
-    """Sends socket queries and resolves their futures, in the agent's thread.
+    """Sends socket queries and records their replies, in the agent's thread.
 
     Args:
         services: maps each slot to its service.
@@ -45,65 +72,58 @@ class OwnerConfirmer:
         self._probes = probes
         self._peers = peers
         self._services = services
-        self._waiting: dict[int, Future[bool | None]] = {}  # by nonce
+        self._waiting: dict[int, tuple[Replies, Query]] = {}  # by nonce
 
-    def query(self, queries: Sequence[Query]) -> list[Future[bool | None]]:
-        """Sends the queries, and returns one future for each.
-
-        A future's result is whether the host has a socket for the session, or None if the host is
-        not active.
-        """
-        answers = []
-        for host, record in queries:
-            answer: Future[bool | None] = Future()
-            answers.append(answer)
+    def query(self, queries: Collection[Query]) -> Replies:
+        """Sends distinct queries, and returns the object that collects their results."""
+        replies = Replies(len(queries))
+        for query in queries:
+            host, record = query
             if host == self._host:
-                answer.set_result(self._has_session(record.pack()))
-                continue
-            if (member := self._peers.reachable(host)) is None:
-                answer.set_result(None)
-                continue
-            while len(self._waiting) >= BATCH * TRIES:
-                del self._waiting[next(iter(self._waiting))]
-            nonce = int.from_bytes(os.urandom(8))
-            self._waiting[nonce] = answer
-            self._probes.send_query(
-                SocketQueryWanted(host, member.address, member.tunnel_port, nonce, record.pack()),
-                self._services,
-            )
-        return answers
+                replies.add(query, self._has_session(record))
+            elif member := self._peers.reachable(host):
+                while len(self._waiting) >= BATCH * TRIES:
+                    del self._waiting[next(iter(self._waiting))]
+                nonce = int.from_bytes(os.urandom(8))
+                self._waiting[nonce] = replies, query
+                wanted = SocketQueryWanted(host, member.address, member.tunnel_port, nonce, record)
+                self._probes.send_query(wanted, self._services)
+            else:
+                replies.add(query, None)
+        return replies
 
     def on_reply(self, reply: SocketQueryAnswered) -> bool:
-        """Resolves the future for a reply, and returns False if the query is not pending here."""
-        answer = self._waiting.pop(reply.nonce, None)
-        if answer is not None:
-            # The query carries no sequence numbers, so the reply cannot be a full match
-            # (KernelView.FULL). Any result except ABSENT therefore counts as a confirmation.
-            answer.set_result(reply.view is not KernelView.ABSENT)
-        return answer is not None
+        """Records a reply, and returns False if its query is not pending here."""
+        if reply.nonce not in self._waiting:
+            return False
+        replies, query = self._waiting.pop(reply.nonce)
+        # The query carries no sequence numbers, so the reply cannot be a full match
+        # (KernelView.FULL). Any result except ABSENT therefore counts as a confirmation.
+        replies.add(query, reply.view is not KernelView.ABSENT)
+        return True
 
 
 def confirm(
-    queries: Sequence[Query], send: Callable[[Sequence[Query]], list[Future[bool | None]]]
+    queries: Sequence[Query], send: Callable[[Collection[Query]], Replies], wake: Callable[[], None]
 ) -> list[bool | None]:
     """Sends queries in batches and waits for the replies. Do not call it in the agent's thread.
 
     Args:
-        queries: any number of queries.
+        queries: any number of distinct queries.
         send: calls `OwnerConfirmer.query` in the agent's thread.
+        wake: makes the agent read its input soon.
 
     Returns:
         One result for each query, which is None if the host did not reply.
     """
-    answers: dict[Query, bool | None] = {}
+    results: dict[Query, bool | None] = {}
     # The hosts that failed to reply. Later batches skip them, to avoid a timeout in every batch.
     unresponsive: set[int] = set()
     for start in range(0, len(queries), BATCH):
-        batch = [query for query in queries[start : start + BATCH] if query[0] not in unresponsive]
+        left = [query for query in queries[start : start + BATCH] if query[0] not in unresponsive]
         for _ in range(TRIES):
-            left = [query for query in batch if query not in answers]
-            waiting = dict(zip(left, send(left), strict=True))
-            wait(waiting.values(), TIMEOUT_NS / NS_PER_S)
-            answers.update((query, got.result()) for query, got in waiting.items() if got.done())
-        unresponsive.update(host for host, record in batch if (host, record) not in answers)
-    return [answers.get(query) for query in queries]
+            if left:
+                results |= send(left).wait(wake)
+                left = [query for query in left if query not in results]
+        unresponsive.update(host for host, _ in left)
+    return [results.get(query) for query in queries]

@@ -7,15 +7,15 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from ipaddress import ip_address
-from itertools import chain, compress, islice
-from typing import Final
+from itertools import chain, islice
+from typing import Final, NamedTuple
 
-from pyxdp_gossip._native import ABSENT, LINGER, SessionTable
+from pyxdp_gossip._native import LINGER, SessionTable, client_keys, find_entries
 from pyxdp_gossip.agent.sessions.claims import Claims, slot_of
-from pyxdp_gossip.api.sessions import Found
 from pyxdp_gossip.config.host import HOST_ID_MAX
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.event_records import (
+    KEY_BYTES,
     EventKind,
     EventRecord,
     each_record,
@@ -24,11 +24,20 @@ from pyxdp_gossip.event_records import (
 )
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import FlushNow, SocketEvents
-from pyxdp_gossip.session import PORT_MAX, UDP_SESSIONS_CACHED, Address, Service, Session
+from pyxdp_gossip.session import UDP_SESSIONS_CACHED, Address, Service, Session
 
 # A listing releases the GIL after this many sessions, which take about a millisecond. Otherwise the
 # agent's thread would wait for Python's switch interval of 5 ms after each of its system calls.
 LISTING_BATCH: Final = 256
+
+
+class Match(NamedTuple):
+    """A session in the table, and the packed record with which its owner's kernel is queried."""
+
+    session: Session
+    owner: int
+    is_closed: bool
+    record: bytes
 
 
 class SessionLookup:
@@ -64,10 +73,6 @@ class SessionLookup:
         self._held: dict[int, tuple[Session, SessionTable, bytes, bytes]] = {}
         self._renewed: set[bytes] = set()
 
-    def query_record(self, session: Session) -> EventRecord:
-        """Builds the record with which another host's kernel is queried for a session."""
-        return self._record(session, EventKind.MISS, 0)
-
     def _record(self, session: Session, kind: EventKind, now: int) -> EventRecord:
         slot = self._slots.get(session.service)
         if slot is None:
@@ -101,34 +106,33 @@ class SessionLookup:
         entry = self._tables[record.family].get(record.key)
         return None if entry is None or entry.owner > HOST_ID_MAX else entry.owner
 
-    def find(self, client: Address, port: int | None) -> list[tuple[Session, Found]]:
+    def find(self, client: Address, port: int | None) -> list[Match]:
         """Returns all of a client's sessions in the table. Any thread may call it.
 
-        The table cannot be searched by address, so every port is looked up for every service.
-        That takes a few milliseconds per service, mostly without the GIL.
+        They are ordered by service, and then by port.
 
         Args:
-            port: the client's port, or None to search all ports.
+            port: the client's port. With None, the whole table is read, without the GIL.
         """
-        ports = range(1, PORT_MAX + 1) if port is None else (port,)
-        table, address = self._tables[client.version], client.packed.ljust(16, b"\0")
-        keys = bytearray().join(session_key(client.version, 0, number, address) for number in ports)
-        key_len, slot_at = len(keys) // len(ports), len(client.packed) + 2
-        all_absent = ABSENT.to_bytes(2, sys.byteorder) * len(ports)
-        found = []
-        for service, slot in dict(self._slots).items():  # The agent's thread may change them.
-            if service.vip.version != client.version:
-                continue
-            for at, byte in enumerate(slot.to_bytes(2, sys.byteorder), slot_at):
-                keys[at::key_len] = bytes([byte]) * len(ports)
-            if (owners := table.find_burst(keys)).tobytes() == all_absent:
-                continue
-            for number in compress(ports, map(ABSENT.__ne__, owners)):
-                entry = table.get(session_key(client.version, slot, number, address))
-                if entry is not None and entry.owner <= HOST_ID_MAX:
-                    session = Session(client, number, service.vip, service.port, service.protocol)
-                    found.append((session, Found(entry.owner, bool(entry.flags & LINGER))))
-        return found
+        family, address = client.version, client.packed.ljust(16, b"\0")
+        slots = dict(self._slots)  # The agent's thread may change them.
+        services = {slot: each for each, slot in slots.items() if each.vip.version == family}
+        table = self._tables[family]
+        if port is None:
+            keys = client_keys(table, client.packed)
+        else:
+            keys = b"".join(session_key(family, slot, port, address) for slot in services)
+        found: dict[int, dict[int, Match]] = {slot: {} for slot in services}
+        step = LISTING_BATCH * KEY_BYTES[family]
+        for at in range(0, len(keys), step):
+            if at:
+                time.sleep(0)
+            for slot, number, owner, flags in find_entries(table, keys[at : at + step]):
+                if (to := services.get(slot)) and owner <= HOST_ID_MAX:
+                    session = Session(client, number, to.vip, to.port, to.protocol)
+                    record = EventRecord(EventKind.MISS, family, slot, number, 0, 0, 0, address, 0)
+                    found[slot][number] = Match(session, owner, bool(flags & LINGER), record.pack())
+        return [ports[number] for ports in found.values() for number in sorted(ports)]
 
     def claim(self, session: Session, now: int) -> None:
         """Claims a UDP session for this host. The claim expires if it is not renewed in time."""

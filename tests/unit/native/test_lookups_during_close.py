@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import pyxdp_gossip as xg
-from pyxdp_gossip._native import table_file
+from pyxdp_gossip._native import client_keys, table_file
 from tests.numbered import OWNER, fill, key
 
 SESSIONS, ROUNDS, THREADS = 100_000, 5, 4
@@ -20,6 +20,9 @@ Lookup = Callable[[xg.SessionTable], bool]
 LOOKUPS: dict[str, Lookup] = {
     "find_burst": lambda table: table.find_burst(KEYS).count(OWNER) == SESSIONS,
     "keys_of": lambda table: len(table.keys_of(OWNER)) == len(KEYS),
+    "client_keys": lambda table: all(
+        client_keys(table, key(4, number)[:4]) for number in range(0, SESSIONS, 10_000)
+    ),
 }
 
 
