@@ -83,7 +83,9 @@ OWN_TRAFFIC: Final = Section(
     "The comparison with an empty XDP program shows this project's own cost. The one with no "
     "program adds the driver's cost of XDP, which on a veth includes a copy of each packet. The "
     "own cost is that of the XDP and sockops programs, the agent, and two tc filters. This host "
-    "has a UDP service, so it would have both filters on a real NIC too.",
+    "has a UDP service, so it would have both filters on a real NIC too. New connections are near "
+    "their floor: on a Zen 5, empty programs on the same four hooks already cost 2 %, and both "
+    "filters together only 1.5 %.",
 )
 PACKETS: Final = Section(
     "One packet in the XDP program",
@@ -117,7 +119,9 @@ PACKETS: Final = Section(
     "except in the two plain SYN lines. It adds a socket lookup to a SYN, whose cache misses the "
     "stack would otherwise have. The last two lines show what remains of that: they include the "
     "veth, the stack and its SYN-ACK. A stray that is passed to the loop costs the sum of its line "
-    "here and of [the loop alone](#the-af_xdp-loop-alone), plus the driver's time.",
+    "here and of [the loop alone](#the-af_xdp-loop-alone), plus the driver's time. Half of "
+    "Katran's time is out of reach with many sessions: on a Zen 5, one cache miss and the headers "
+    "take 0.4 to 0.5 of it, and an XDP program cannot overlap the misses of two frames.",
 )
 FORWARDING: Final = Section(
     "Forwarding over a veth",
@@ -215,7 +219,8 @@ LOOKUPS: Final = Section(
     "A lower ratio is better. Both tables look up bursts of keys, as the gossip does. Ours is "
     "the BPF array that an agent has, with small pages, whereas rte_hash has huge ones. Its IPv6 "
     "keys are padded to 48 bytes, which it compares fastest. Memory limits both: each lookup reads "
-    "a cache line at a random place.",
+    "a cache line at a random place. For IPv6 misses, one such load without a hash already takes "
+    "0.44 of rte_hash's time on a Zen 5, and buckets of one cache line gained nothing.",
 )
 SAME_JOB: Final = "forwarder on rte_hash"
 FORWARDER: Final = Section(
@@ -253,6 +258,13 @@ CALLS: Final = Section(
         for name, what, peer in (
             ("`HeaderTemplate.apply`", "HeaderTemplate.apply, 60 bytes", JOINING),
             ("the same with 1,514 bytes", "HeaderTemplate.apply, 1514 bytes", JOINING),
+            ("`HeaderTemplate.strip`", "HeaderTemplate.strip, 60 bytes", "slicing the bytes"),
+            ("`session_key`, 2 services", "session_key, 2 services", "inet_pton"),
+            ("`session_key`, a list of 2,048", "session_key, 2,048 services", "inet_pton"),
+            ("`table[key].owner`", "session table, IPv4: table[key].owner", "dict"),
+            ("first key of a million", "next(iter(table)), a million sessions", "dict"),
+            ("`bool()` of a read-only table", "bool(reader), a million sessions", "dict"),
+            ("`Forwarder.build`, 2,048 services", "Forwarder.build, 2,048 services", "inet_aton"),
             ("`Forwarder.forward`, 64 frames", "Forwarder.forward, 60 bytes", JOINING),
             ("`XskSocket.send`, one frame", "XskSocket.send, one frame", "AF_PACKET socket"),
             ("`XskSocket.send`, 64 frames", "XskSocket.send, 64 frames", "AF_PACKET socket"),
@@ -268,8 +280,9 @@ CALLS: Final = Section(
         ),
     },
     "A lower ratio is better. The frames have 60 bytes, and the headers are GUE over IPv4. The "
-    "comparisons are floors: joining a header and a packet, and encoding and decoding the agent's "
-    "reply. The forwarder's table fits into the cache here. `send` uses a veth in copy mode, where "
+    "comparisons are floors: joining or slicing bytes, packing addresses that are already apart, "
+    "a dict, and encoding and decoding the agent's reply. The tables of the lookups fit into the "
+    "cache here. `send` uses a veth in copy mode, where "
     "the kernel takes nearly all the time. The agent is idle. `stats()` and `status()` wait for "
     "its next iteration, and `status()` runs the self-checks.",
 )
@@ -316,7 +329,9 @@ PYTHON: Final = Section(
     },
     "A higher ratio is better for a rate, and a lower one for a time: 0.25 means four times as "
     "many datagrams for each CPU second. Copy mode and the sender on the other core limit the "
-    "rates. Only the UDP servers read the packets' contents.\n\n"
+    "rates. Only the UDP servers read the packets' contents. Draining in bursts is near its floor: "
+    "on a Zen 5, the C loop with empty Python calls takes 1.35 times as long as without, and "
+    "`receive_into` adds under 1 % to the cost of a received packet.\n\n"
     "A UDP server's time is that of its process and of its host's receive path, which runs in NAPI "
     "threads. The client's receive path is excluded, although it frees the sent packets. Client "
     "and server take turns on one core, so a server gets each burst whole. An ordinary socket runs "

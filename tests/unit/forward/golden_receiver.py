@@ -51,7 +51,7 @@ def receiving_forwarder(
     world = world or golden_world()
     assert world.flood is not None
     owners = OwnerStates()
-    tables = {family: SessionTable(family, 64, owners) for family in (4, 6)}
+    tables = {family: SessionTable(family, 1024, owners) for family in (4, 6)}
     for host in (OWN_HOST, *ACTIVE):
         owners.activate(host)
     for index, host in enumerate(world.routes):
