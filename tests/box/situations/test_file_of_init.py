@@ -9,7 +9,7 @@ from typing import Any
 
 from bench.host import overhead
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.processes import python_command
 from tests.box.chaos import schedule
 from tests.box.kept import MakeBox
@@ -18,8 +18,7 @@ from tests.box.situations.runner.stage import Stage
 from tools.paths import ROOT
 
 OF_THE_BOX = {"host.id", "dataplane.pins", "dataplane.cgroup", "control.socket", "gossip.key_file"}
-# The box uses the same group by default. It lists no member beside it, which 0.7.0 would refuse.
-OF_THE_BOX |= {"gossip.group", "gossip.members"}
+OF_THE_BOX |= {"gossip.group"}  # `init` adds the default port.
 
 
 def keys_of(path: Path) -> dict[str, Any]:
@@ -62,6 +61,14 @@ def test_chaos_and_overhead_have_the_file_that_init_writes(
     agent.configure(Stage(box, chaos, has_agents=True, hand_off=True).settings[1])
     assert keys_of(agent.config) == written
 
-    agent.configure(overhead.settings_of(names.VIP4, "xdp", "gue", hand_off=True))
-    own = {"host.interface": "eth0", "dataplane.plane": "xdp", "dataplane.encapsulation": "gue"}
+    agent.configure(
+        overhead.settings_of(
+            overhead.Host("ours", 1, tmp_path, tmp_path), "xdp", "gue", hand_off=True
+        )
+    )
+    own = {
+        "host.interface": "eth0",
+        "gossip.members": ["10.8.1.1"],
+        "dataplane.encapsulation": "gue",
+    }
     assert keys_of(agent.config) == written | own

@@ -56,7 +56,7 @@ def test_init_finds_the_services_and_never_overwrites(lone_agent: AgentHost) -> 
     written = tomllib.loads((folder / "pop.toml").read_text())
     assert written == {
         "gossip": {"key_file": "gossip.key", "group": "239.192.7.1:6079", "members": ["10.8.0.11"]},
-        "dataplane": {"hand_off": True},
+        "dataplane": {"hand_off": True, "plane": "xdp"},
         "service": [{"vip": ["198.51.100.1", "203.0.113.16/28"], "port": 443, "protocol": "tcp"}],
     }
     assert (folder / "gossip.key").stat().st_mode & 0o777 == 0o600
