@@ -11,7 +11,6 @@ from typing import Self
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import release_dead_queues
 from pyxdp_gossip.bpf import mounts
-from pyxdp_gossip.config.dataplane import loops_stand_by
 from pyxdp_gossip.dataplane.adoption.adoption import open_maps
 from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.maps import udp_maps
@@ -225,7 +224,7 @@ class Dataplane:
     @property
     def forwarding(self) -> str:
         """What sends the strays: loops in mode "zero-copy", "copy" or "skb", or else "xdp"."""
-        return "xdp" if loops_stand_by(self.settings.config.dataplane) else self.xsk.mode
+        return "xdp" if self.program_config.stands_by else self.xsk.mode
 
     # ---- Interfaces ----
 

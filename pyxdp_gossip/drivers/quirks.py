@@ -9,6 +9,7 @@ from typing import Final
 from pyxdp_gossip import netlink
 from pyxdp_gossip.bpf.kernel_release import release as release
 from pyxdp_gossip.netlink import Link, has_rx_vlan_offload, lowest_devices
+from pyxdp_gossip.netlink.device import has_xdp_xmit
 
 RESETS_LINK: Final = frozenset({"i40e", "igb", "ixgbe"})
 """Drivers that reset the whole device on attach and detach, so the link may be down for seconds.
@@ -68,6 +69,17 @@ def sockets_get_native_frames(device: Link) -> bool:
     if device.kind == "hv_netvsc":
         return not lowest_devices(device.index)
     return device.kind != "bond"
+
+
+def delivers_xdp_tx(device: Link) -> bool:
+    """Returns whether the frames that a native XDP program sends are known to leave the device.
+
+    A veth drops them unless its peer has GRO or an XDP program. With GRO alone, a kernel without
+    commit f16b8c6a656e holds them back, which no interface reports. Linux 7.3 has that commit.
+    """
+    if device.kind != "veth":
+        return True
+    return release(os.uname().release) >= (7, 3) and bool(has_xdp_xmit(device.index))
 
 
 def most_added_queues(device: Link, cpus: int) -> int:

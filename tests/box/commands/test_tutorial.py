@@ -38,6 +38,7 @@ $stock
 """
 KEY_FILE = 'key_file = "gossip.key"\n'
 NEW_KEYS = 'group = "239.192.7.1:6079"\nmembers = ["10.8.0.11"]\n'
+HAND_OFF = "hand_off = true\n"
 DONE = "-- the step has ended --\n"
 
 
@@ -46,8 +47,9 @@ def steps(release):
     docs = tree_of(release) / "docs"
     tutorial, heading, last = (docs / "tutorial.md").read_text().partition("\n## 9. ")
     assert heading
-    if release:  # `init` writes two more keys, for which the changelog has an upgrade step.
+    if release:  # `init` writes three more keys, for which the changelog has an upgrade step.
         tutorial = tutorial.replace(KEY_FILE, KEY_FILE + NEW_KEYS)
+        tutorial = tutorial.replace(HAND_OFF, HAND_OFF + 'plane = "xdp"\n', 1)
     return STEP.findall(tutorial + (docs / "hand-off.md").read_text() + last)
 
 

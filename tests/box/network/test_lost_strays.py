@@ -3,13 +3,15 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import init_settings
 from tests.box.kept import MakeBox
 from tests.box.pop import AGENTS, RunningPop
-from tests.box.traffic import lost
+from tests.box.traffic import Connection, lost
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux61]
@@ -39,3 +41,16 @@ def test_lost_strays_of_the_program_or_the_loop_are_reported(make_box: MakeBox) 
     box.run_in(router, ["sh", "-ec", box._observer.attach_to_hosts([2])])
     wait_for(lambda: not (box.problems(1) or box.problems(2)), "the end of both problems")
     pop.close()
+
+
+def test_loop_sends_the_strays_where_a_veth_drops_those_of_the_program(make_box: MakeBox) -> None:
+    box = make_box(hosts=2)
+    box.run_in(box.router_namespace(), ["ip", "link", "set", names.host_port(2), "xdpdrv", "off"])
+    box.set_next_hops([1])
+    with closing(Connection(box, 4).connect()) as connection:
+        assert connection.ask() == 1
+        box.start_agent(1, init_settings())
+        box.start_agent(2, init_settings())
+        wait_for(lambda: box.status(2)["forwarding"] == "copy", "the loop")
+        box.set_next_hops([2])
+        assert connection.ask() == 1

@@ -7,6 +7,7 @@ import pytest
 from scapy.layers.inet import IP
 from scapy.packet import Raw
 
+from pyxdp_gossip.bpf.kernel_release import running_release
 from tests.golden.fragmenting import fragmented_rows
 from tests.golden.packets import ethernet, ip, udp
 from tests.golden.world import State
@@ -23,6 +24,8 @@ def link():
         host.namespace.run(host.plane.attach_packets)
         host.set_flood()
         host.set_agent(True)
+        if running_release() < (7, 3):
+            pytest.skip("before Linux 7.3, the loops of a veth send all strays")
         assert (host.plane.forwarding, host.plane.xsk.mode) == ("xdp", "copy")
         yield Link(host, far)
 
