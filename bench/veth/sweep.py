@@ -25,8 +25,7 @@ from bench.veth.link import HOST, SENDER
 from bench.veth.rounds import Bench, Effort, Measured
 from bench.veth.sender import send_method
 from pyxdp_gossip._native import XskLoop
-from pyxdp_gossip.dataplane.loops import plane as xsk_plane
-from pyxdp_gossip.dataplane.loops import xsk_loops
+from pyxdp_gossip.dataplane.loops import loop_threads, xsk_loops
 from pyxdp_gossip.dataplane.loops.loop_socket import LoopSocket
 from pyxdp_gossip.errors import HostError
 
@@ -79,7 +78,7 @@ def _forwarder(variant: Variant) -> Forwarder:
     def start(setting: Setting) -> Iterator[Running]:
         with (
             patch.object(xsk_loops, "XskLoop", partial(XskLoop, **variant.loop)),
-            patch.object(xsk_plane, "LoopSocket", variant.socket),
+            patch.object(loop_threads, "LoopSocket", variant.socket),
             made.start(setting) as running,
         ):
             yield running

@@ -101,7 +101,7 @@ def _link(config: Config, name: str) -> netlink.Link:
 
 def make_core(
     config: Config,
-    plane: Dataplane,
+    dataplane: Dataplane,
     log: OwnershipLog,
     services: Mapping[int, Service],
     make_room: Callable[[int], bool],
@@ -123,17 +123,19 @@ def make_core(
         cipher=config.gossip.cipher,
         group=config.gossip.group,
     )
-    plane.owners.activate(config.host.id)
-    address, port = plane.settings.address, config.dataplane.tunnel_port
+    dataplane.owners.activate(config.host.id)
+    address, port = dataplane.settings.address, config.dataplane.tunnel_port
     tunnel_format = 1 + ENCAPSULATIONS[config.dataplane.encapsulation].number
     # Read both clocks together, because the hosts align their heartbeats to the wall clock.
     wall, now = time.time_ns(), time.monotonic_ns()
     core = GossipCore(
-        LocalHost(config.host.id, address, port, services, tunnel_format, plane.has_predecessor),
+        LocalHost(
+            config.host.id, address, port, services, tunnel_format, dataplane.has_predecessor
+        ),
         envelope,
         log=log,
-        owners=plane.owners,
-        tables={4: plane.table4, 6: plane.table6},
+        owners=dataplane.owners,
+        tables={4: dataplane.table4, 6: dataplane.table6},
         # A program may have changed these two settings with dataclasses.replace().
         timing=replace(
             config.gossip.timing,
@@ -144,7 +146,7 @@ def make_core(
         now=now,
         adopted=[
             MemberEntry(adopted.host, adopted.tunnel_port, 0, adopted.address)
-            for adopted in plane.adopted_hosts
+            for adopted in dataplane.adopted_hosts
         ],
         has_group=config.gossip.group is not None,
         port=config.gossip.port,
@@ -172,20 +174,20 @@ def warn_of_observed_services(config: Config, log: Logger) -> None:
         log.warning("only observing", text=text, services=observed)
 
 
-def log_adoption(plane: Dataplane, log: Logger) -> None:
+def log_adoption(dataplane: Dataplane, log: Logger) -> None:
     """Logs whether the data path has adopted the previous agent's maps, if there were any."""
-    if plane.adopted:
-        sessions = len(plane.table4) + len(plane.table6)
-        others = len(plane.adopted_hosts)
+    if dataplane.adopted:
+        sessions = len(dataplane.table4) + len(dataplane.table6)
+        others = len(dataplane.adopted_hosts)
         log.info("maps adopted", sessions=sessions, others=others, hosts=others)
-    elif plane.rebuilt_because:
-        log.info("maps rebuilt", reason=plane.rebuilt_because)
+    elif dataplane.rebuilt_because:
+        log.info("maps rebuilt", reason=dataplane.rebuilt_because)
 
 
-def log_attachment(plane: Dataplane, uplink: Uplink, log: Logger) -> None:
+def log_attachment(dataplane: Dataplane, uplink: Uplink, log: Logger) -> None:
     """Logs the XDP program's mode and the forwarding method, and why a faster one is not in use."""
-    name, device, attached = uplink.name, uplink.device, plane.attachments.for_uplink(uplink)
-    log.info("attached", interface=name, mode=attached.mode, forwarding=plane.forwarding)
+    name, device, attached = uplink.name, uplink.device, dataplane.attachments.for_uplink(uplink)
+    log.info("attached", interface=name, mode=attached.mode, forwarding=dataplane.forwarding)
     if attached.replaced_pins:
         text = (
             f"replaced another agent's XDP program on {name} (its pins were in "
@@ -195,17 +197,20 @@ def log_attachment(plane: Dataplane, uplink: Uplink, log: Logger) -> None:
     if attached.is_dispatched:
         programs = attached_names(device.index)
         log.info("in libxdp's dispatcher", interface=name, programs=programs)
-    if missing := plane.xsk.loops.missing if plane.xsk.loops else None:
+    if missing := dataplane.xsk.loops.missing if dataplane.xsk.loops else None:
         text = (
             f"AF_XDP is not in use, so the XDP program forwards all strays itself: {missing.reason}"
         )
         (log.info if missing.is_inherent else log.warning)("no AF_XDP", text=text, interface=name)
-    is_replaced = (plane.settings.config.dataplane.mode, plane.forwarding) == ("zero-copy", "copy")
+    is_replaced = (dataplane.settings.config.dataplane.mode, dataplane.forwarding) == (
+        "zero-copy",
+        "copy",
+    )
     if is_replaced:
         log.warning("config warning", text=copy_mode_notice(device))
     if attached.refused_native:
         text = f"the XDP program runs in generic mode, which is slower: {attached.refused_native}"
-        if needs_generic_mode(device, plane.settings.config):
+        if needs_generic_mode(device, dataplane.settings.config):
             # A later start may get native mode, because generic_xdp_install() has turned LRO off.
             text = (
                 f"the XDP program runs in generic mode, which {device.name} needs without "

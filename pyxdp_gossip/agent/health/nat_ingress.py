@@ -57,7 +57,7 @@ class NatIngressCheck:
         records, before = self._sample(now), self._last
         self._last = set(map(session_in, records))
         lasting = (EventRecord.unpack(record) for record in records if session_in(record) in before)
-        services, plane = self._context.services, self._context.dataplane
+        services, dataplane = self._context.services, self._context.dataplane
         routes = [
             (
                 record.slot,
@@ -68,6 +68,6 @@ class NatIngressCheck:
         # br_netfilter translates a packet before the bridge's XDP program runs.
         seen = {
             0,
-            *(uplink.link.index for uplink in plane.uplinks if uplink.device.kind != "bridge"),
+            *(uplink.link.index for uplink in dataplane.uplinks if uplink.device.kind != "bridge"),
         }
         return [(slot, index) for slot, index in routes if index not in seen]

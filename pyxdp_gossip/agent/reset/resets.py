@@ -35,10 +35,12 @@ class Resets:
     """
 
     def __init__(self, context: AgentContext, vrf: int) -> None:
-        self._plane = plane = context.dataplane
+        self._dataplane = dataplane = context.dataplane
         self._services = context.services
         self._packets = ClientPackets(vrf)
-        self.tickles = TickleScheduler(context.config, plane.maps, self._services, self._packets)
+        self.tickles = TickleScheduler(
+            context.config, dataplane.maps, self._services, self._packets
+        )
         self._batch: list[bytes] = []
         self._done: list[bytes] = []
 
@@ -53,12 +55,12 @@ class Resets:
         The XDP program would otherwise hold those clients for another grace period, in case this
         agent is only busy. Without a policy and a heartbeat, it marks their floods for the peers.
         """
-        owners = self._plane.owners
+        owners = self._dataplane.owners
         for host, state in members.items():
             _, flags, _ = owners.state(host)
             if not state.active and flags & (HOLD | RESET):
                 owners.set_fate(host, 0)
-                self._plane.maps.heartbeat(now - HEARTBEAT_LIMIT_NS)
+                self._dataplane.maps.heartbeat(now - HEARTBEAT_LIMIT_NS)
 
     def on_reset_wanted(self, event: ResetWanted, local_vips: Container[Address], now: int) -> None:
         """Resets one client.
@@ -80,7 +82,7 @@ class Resets:
     def on_owner_found(self, event: OwnerFound) -> None:
         """Cancels a client's reset, because a host has its session after all."""
         miss = EventRecord.unpack(event.record)
-        self._plane.maps.lost_clients.cancel_reset(miss.family, miss.key)
+        self._dataplane.maps.lost_clients.cancel_reset(miss.family, miss.key)
 
     def flush(self) -> bytes:
         """Sends the batched resets, and returns the records of all resets since the last call."""
@@ -99,11 +101,11 @@ class Resets:
         Returns:
             False if the segment could not be injected, because the interface is gone.
         """
-        miss, clients = EventRecord.unpack(record), self._plane.maps.lost_clients
+        miss, clients = EventRecord.unpack(record), self._dataplane.maps.lost_clients
         seq, ack = clients.last_numbers(miss.family, miss.key) or (miss.seq, miss.ack)
         clients.pass_to_stack(miss.family, miss.key, seq, now)
         try:
-            self._plane.queries.inject(
+            self._dataplane.queries.inject(
                 injected_segment(service, miss.client, miss.client_port, seq, ack)
             )
         except HostError:
@@ -120,4 +122,4 @@ class Resets:
         services = {slot: self._services[slot] for slot in set(slots)}
         self._packets.reset_known(records, tcp_rows(services))
         for slot in slots:
-            self._plane.maps.outcomes.count_agent_reset(slot)
+            self._dataplane.maps.outcomes.count_agent_reset(slot)

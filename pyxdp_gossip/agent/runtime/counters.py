@@ -12,19 +12,19 @@ from pyxdp_gossip.gossip.events import Synced
 
 def collect_counters(parts: AgentParts, synced: Synced | None) -> dict[str, Any]:
     """Returns all counters, as JSON values."""
-    plane, states = parts.dataplane, parts.network.peers.states
+    dataplane, states = parts.dataplane, parts.network.peers.states
     return {
         "host": parts.context.config.host.id,
-        "mode": plane.forwarding,
-        "attached": plane.mode,
+        "mode": dataplane.forwarding,
+        "attached": dataplane.mode,
         **parts.network.underlay.report(),
         "synced": synced is not None and not synced.partial,
         "members": {str(host): state.value for host, state in states.items()},
-        "dataplane": plane.reports.totals(),
+        "dataplane": dataplane.reports.totals(),
         "gossip": asdict(parts.core.counters),
         "socket": asdict(parts.network.gossip.counters),
-        "table": {"v4": len(plane.table4), "v6": len(plane.table6)},
+        "table": {"v4": len(dataplane.table4), "v6": len(dataplane.table6)},
         "services": {
-            str(service): asdict(found) for service, found in plane.reports.outcomes().items()
+            str(service): asdict(found) for service, found in dataplane.reports.outcomes().items()
         },
     }

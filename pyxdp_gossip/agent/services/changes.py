@@ -27,7 +27,7 @@ class ServiceChanges:
         self._context = context
         self._services = context.services
         self._slots = context.slots
-        self._plane = context.dataplane
+        self._dataplane = context.dataplane
         self._log = context.log
         self._sessions = sessions
         self.held: dict[Service, str] = {}
@@ -69,7 +69,7 @@ class ServiceChanges:
             )
         if added := [service for service in services if service not in self._slots]:
             check_services(self._context.config, added)
-            self._plane.prepare_services(added)
+            self._dataplane.prepare_services(added)
 
     def apply(self, pause: Callable[[], None]) -> None:
         """Adds, updates and removes services, to match the configuration in effect.
@@ -101,7 +101,7 @@ class ServiceChanges:
         }
         if not changed:
             return
-        self._plane.change_services((self._services | changed).values(), pause)
+        self._dataplane.change_services((self._services | changed).values(), pause)
         self._services.update(changed)
         settings = {str(service): service.forward for service in changed.values()}
         self._log.info("forwarding changed", services=settings)
@@ -109,7 +109,7 @@ class ServiceChanges:
     def _remove(self, services: Sequence[Service], pause: Callable[[], None]) -> None:
         slots = {self._slots[service] for service in services}
         kept = [service for slot, service in self._services.items() if slot not in slots]
-        self._plane.change_services(kept, pause)
+        self._dataplane.change_services(kept, pause)
         now = time.monotonic_ns()
         # Events in the ring buffers identify their service by its slot, so they must be read before
         # the removed services' slots are forgotten.
@@ -123,8 +123,8 @@ class ServiceChanges:
 
     def _add(self, added: Sequence[Service], pause: Callable[[], None]) -> None:
         # Update the programs before reading the existing sockets, so that no session is missed.
-        self._plane.change_services([*self._services.values(), *added], pause)
-        self._services.update(self._plane.settings.by_slot)
-        self._slots.update(self._plane.settings.services)
+        self._dataplane.change_services([*self._services.values(), *added], pause)
+        self._services.update(self._dataplane.settings.by_slot)
+        self._slots.update(self._dataplane.settings.services)
         self._sessions.on_services_added(time.monotonic_ns())
         self._log.info("services added", services=[str(service) for service in added])

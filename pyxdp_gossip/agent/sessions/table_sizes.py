@@ -55,7 +55,7 @@ class TableSizes:
 
     def __init__(self, context: AgentContext, announced: Callable[[], int]) -> None:
         self._context = context
-        self._plane = context.dataplane
+        self._dataplane = context.dataplane
         self._announced = announced
         self._refused = dict.fromkeys(context.dataplane.maps.tables, 0)
         self._paused_until = 0
@@ -66,7 +66,7 @@ class TableSizes:
 
     def check(self, now: int) -> None:
         """Starts a growth if a table needs one, and none is in progress."""
-        if not self._plane.growth:
+        if not self._dataplane.growth:
             self._grow_for(self._demand, now)
 
     def make_room(self, snapshot: int, now: int) -> bool:
@@ -78,7 +78,7 @@ class TableSizes:
             return False
         # The page faults of a large table would stop the agent for a second at the first datagrams.
         pause_at = time.monotonic() + STEP_S
-        for family, table in self._plane.maps.tables.items():
+        for family, table in self._dataplane.maps.tables.items():
             if (
                 table.capacity >= PREFAULT_SLOTS_MIN
                 and self._expected(family, snapshot) >= SAMPLE_MIN
@@ -101,17 +101,19 @@ class TableSizes:
             demand: returns the number of open sessions that an address family's table should hold.
             may_begin: False postpones the start.
         """
-        plane = self._plane
+        dataplane = self._dataplane
         if now < self._paused_until:
             return False
-        for family in filter(self._context.config.table.grows, plane.maps.tables):
+        for family in filter(self._context.config.table.grows, dataplane.maps.tables):
             sessions = demand(family)
-            if sessions > GROW_AT * plane.settings.sessions_max[family] and (
-                size := larger_size(family, sessions, plane.settings.buckets, self._memory_limit())
+            if sessions > GROW_AT * dataplane.settings.sessions_max[family] and (
+                size := larger_size(
+                    family, sessions, dataplane.settings.buckets, self._memory_limit()
+                )
             ):
-                if may_begin and not plane.growth:
+                if may_begin and not dataplane.growth:
                     self._family = family
-                    plane.begin_growth(family, size)
+                    dataplane.begin_growth(family, size)
                 return True
         return False
 
@@ -127,7 +129,7 @@ class TableSizes:
         Heartbeats do not count sessions by address family. So the missing sessions are divided like
         the known ones. While too few are known, each table must be able to take the next snapshot.
         """
-        tables = self._plane.maps.tables
+        tables = self._dataplane.maps.tables
         here = tables[family].open_sessions
         known = sum(other.open_sessions for other in tables.values())
         missing = max(0, self._announced() - known)
@@ -139,9 +141,11 @@ class TableSizes:
         return here + (missing if len(families) == 1 else min(snapshot, missing))
 
     def _families_of_services(self) -> set[int]:
-        if self._plane.settings.services is not self._followed:  # Each change replaces the mapping.
-            self._followed = self._plane.settings.services
-            self._families = {service.vip.version for service in self._plane.settings.services}
+        if (
+            self._dataplane.settings.services is not self._followed
+        ):  # Each change replaces the mapping.
+            self._followed = self._dataplane.settings.services
+            self._families = {service.vip.version for service in self._dataplane.settings.services}
         return self._families
 
     def _demand(self, family: int) -> int:
@@ -150,7 +154,7 @@ class TableSizes:
         That happens if `_expected` was too low, or if sessions open faster than the table grows.
         All missing ones are then taken for this table's.
         """
-        tables = self._plane.maps.tables
+        tables = self._dataplane.maps.tables
         table = tables[family]
         self._refused[family], before = table.refused, self._refused[family]
         if table.refused == before:
@@ -160,16 +164,16 @@ class TableSizes:
 
     def advance(self, now: int) -> bool:
         """Does one step of a growth in progress, and returns whether the next one is ready."""
-        plane = self._plane
-        if plane.growth is None or plane.growth.is_loading or now < self._paused_until:
+        dataplane = self._dataplane
+        if dataplane.growth is None or dataplane.growth.is_loading or now < self._paused_until:
             return False
         try:
-            if not plane.continue_growth():
+            if not dataplane.continue_growth():
                 return True
         except (HostError, OSError) as error:
             self._paused_until = now + RETRY_NS
             self._context.errors.log_once(f"the session table cannot grow: {error}")
             return False
-        sessions = plane.settings.sessions_max[self._family]
+        sessions = dataplane.settings.sessions_max[self._family]
         self._context.log.info("table grown", family=self._family, sessions_max=sessions)
         return False

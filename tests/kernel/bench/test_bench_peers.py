@@ -18,8 +18,7 @@ from bench.gossip import figures as gossip_figures
 from bench.harness.world import World, names_in
 from bench.veth import forward, kernel_vxlan, rounds, sweep
 from pyxdp_gossip._native import XskLoop
-from pyxdp_gossip.dataplane.loops import plane as xsk_plane
-from pyxdp_gossip.dataplane.loops import xsk_loops
+from pyxdp_gossip.dataplane.loops import loop_threads, xsk_loops
 from pyxdp_gossip.dataplane.loops.loop_socket import LoopSocket
 from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 from tests.kernel.cases import only
@@ -76,7 +75,7 @@ def test_each_setting_of_the_loop_is_compared_with_the_defaults(monkeypatch) -> 
             assert row["value"] > 0, "the loop itself ended frames"
             assert row["theirs"] > 0
     assert not any(row.get("note") for row in rows if row["variant"] != "busy_poll on")
-    assert (xsk_loops.XskLoop, xsk_plane.LoopSocket) == (XskLoop, LoopSocket), "as they were"
+    assert (xsk_loops.XskLoop, loop_threads.LoopSocket) == (XskLoop, LoopSocket), "as they were"
 
 
 @pytest.mark.needs

@@ -86,7 +86,9 @@ def loop_sends(host: HostUnderTest, far: Wire) -> bool:
 
 
 def queues_of(plane: Dataplane) -> list[Any]:
-    return list(plane.xsk.loops.plane._queues) if plane.xsk.loops and plane.xsk.loops.plane else []
+    return (
+        list(plane.xsk.loops.threads._queues) if plane.xsk.loops and plane.xsk.loops.threads else []
+    )
 
 
 def filled(ring: int) -> int:
@@ -101,7 +103,7 @@ def follow(host: HostUnderTest) -> None:
         host.namespace.run(host.plane.xsk.check, host.plane.uplinks[0].device.rx_queues)
         loops = host.plane.xsk.loops
         assert loops
-        return not (loops.plane and loops.plane.pending)
+        return not (loops.threads and loops.threads.pending)
 
     wait_for(is_done, "the loops")
 

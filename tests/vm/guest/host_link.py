@@ -124,8 +124,8 @@ class Link:
         """The AF_XDP sockets of the loops."""
         loops = self.host.plane.xsk.loops
         assert loops
-        assert loops.plane
-        return [queue.socket for queue in loops.plane._queues]
+        assert loops.threads
+        return [queue.socket for queue in loops.threads._queues]
 
 
 def plane_of(mode: str) -> dict[str, Any]:

@@ -27,7 +27,7 @@ JOIN_TIMEOUT_S: Final = 5.0
 
 
 class Loop(Protocol):
-    """The methods of `_native.XskLoop` that the plane uses."""
+    """The methods of `_native.XskLoop` that `LoopThreads` uses."""
 
     def run(self) -> None:
         """Forwards frames until `stop` is called."""
@@ -88,13 +88,13 @@ class _QueueLoop:
             if self._cpu is not None:
                 affinity.pin_this_thread(self._cpu)
             self.loop.run()
-        except Exception as error:  # `XskPlane.failures` has the error for the agent's thread.
+        except Exception as error:  # `LoopThreads.failures` has the error for the agent's thread.
             gets_no_frames = isinstance(error, OSError) and error.errno == errno.ENODATA
             self.failure = NoRedirectError() if gets_no_frames else error
             self.loop.revoke_credit()
 
 
-class XskPlane:
+class LoopThreads:
     """Owns the sockets and loops of one interface, from `open()` to `close()`.
 
     The XDP program forwards the frames of each queue that has no running loop.

@@ -16,7 +16,7 @@ from pyxdp_gossip.afxdp.xsk import XskSocket
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 from pyxdp_gossip.dataplane.loops import xsk_loops
 from pyxdp_gossip.dataplane.loops.loop_socket import FRAMES_PER_QUEUE, SocketPlan
-from pyxdp_gossip.dataplane.loops.plane import XskPlane
+from pyxdp_gossip.dataplane.loops.loop_threads import LoopThreads
 from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.stats import VERDICTS
@@ -92,8 +92,8 @@ class Site:
         self.sockets: list[XskSocket] = []
         self.prepare: Callable[[FakeLoop], None] = lambda _: None
 
-    def plane(self, queues: int = QUEUES) -> XskPlane:
-        return XskPlane(NEAR, queues, SocketPlan("copy"), self.xsks, self.make_loop, self.closer)
+    def plane(self, queues: int = QUEUES) -> LoopThreads:
+        return LoopThreads(NEAR, queues, SocketPlan("copy"), self.xsks, self.make_loop, self.closer)
 
     def make_loop(self, number: int, socket: XskSocket, umem: Umem, driver: int) -> FakeLoop:
         assert (socket.queue, umem.frames, driver) == (number, FRAMES_PER_QUEUE, 0)
@@ -160,7 +160,7 @@ def test_close_stops_redirects_to_all_queues_before_it_stops_a_loop(site: Site) 
 
 def test_map_with_fewer_slots_than_queues_limits_the_loops(site: Site) -> None:
     small = BpfObject("xsk_all", max_entries={"xsks": 2})
-    plane = XskPlane(
+    plane = LoopThreads(
         NEAR, QUEUES, SocketPlan("copy"), small.maps["xsks"], site.make_loop, site.closer
     )
     site.near.run(plane.open)
