@@ -4,7 +4,7 @@
 `Sessions` (`sessions.py`) is the entry class. A session is learned in one of four ways:
 
 * The sockops program reports each TCP socket that opens or closes. `event_reader.py` reads those
-  events, and reads all sockets again, in the steps of `resync.py`, if events were lost.
+  events. If events were lost, `resync.py` reads all sockets again.
 * A TCP session behind DNAT has no socket here, so `nat.py` follows it in conntrack.
 * A UDP session is learned from the server's replies, and `udp.py` expires it when it is idle.
 * A program that embeds a `Node` claims the session itself (`claims.py`).

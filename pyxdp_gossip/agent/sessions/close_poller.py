@@ -4,13 +4,16 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import islice
 from typing import Final
 
 from pyxdp_gossip.agent.sessions.claims import close_record, slot_of
+from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.event_records import EVENT, each_record, session_in
+from pyxdp_gossip.event_records import EVENT, each_record, needs_polling_in, session_in, slot_in
+from pyxdp_gossip.forward import query_frames
+from pyxdp_gossip.session import KernelView, Service
 
 POLL_BATCH: Final = 64
 """The number of sessions in one batch. Each housekeeping run normally polls one batch.
@@ -23,6 +26,8 @@ BATCHES_MAX: Final = 32
 A poll continues with another batch if at least half of the sessions in the last batch had closed.
 This happens, for example, when a proxy is killed.
 """
+# The offset in struct xg_event of the byte that marks a socket whose close must be polled for.
+NEEDS_POLLING_AT: Final = 6
 
 
 class ClosePoller:
@@ -84,3 +89,53 @@ class ClosePoller:
             if 2 * len(ended) < len(batch) * EVENT.size:
                 break
         return b"".join(found)
+
+
+class SocketPoller(ClosePoller):
+    """Polls the TCP sockets whose close the sockops program does not report.
+
+    These are:
+
+    * connections that the proxy itself opened;
+    * connections whose listener was created outside the program's cgroup;
+    * before Linux 6.12, connections that opened before the first agent started.
+
+    For the first two kinds, the program gets no events at all; only their packets are seen.
+
+    Attributes:
+        services: maps the slot of each TCP service to that service. The caller sets it.
+    """
+
+    def __init__(self, dataplane: Dataplane) -> None:
+        super().__init__(self._without_socket)
+        self._dataplane = dataplane
+        self.services: Mapping[int, Service] = {}
+
+    def add_unreported(self, records: bytes) -> None:
+        """Starts polling those sockets of a dump whose close may not be reported."""
+        if self._dataplane.reports.is_limited_to_cgroup:
+            self.add(each_record(records))
+        elif any(records[NEEDS_POLLING_AT :: EVENT.size]):
+            self.add(record for record in each_record(records) if needs_polling_in(record))
+
+    def has_socket(self, record: bytes) -> bool | None:
+        """Returns whether a session has a socket here, or None if the kernel cannot be queried."""
+        (frame,) = query_frames.frames(record, self.services)
+        view = self._dataplane.queries.kernel_view
+        try:
+            return frame is not None and view(frame, slot_in(record)) is not KernelView.ABSENT
+        except HostError:
+            return None
+
+    def _without_socket(self, records: list[bytes], _now: int) -> bytes:
+        """Returns the records whose session has no socket on this host."""
+        frames = query_frames.frames(b"".join(records), self.services)
+        view = self._dataplane.queries.kernel_view
+        try:
+            return b"".join(
+                record
+                for record, frame in zip(records, frames, strict=True)
+                if frame and view(frame, slot_in(record)) is KernelView.ABSENT
+            )
+        except HostError:  # The interface is gone, so the kernel cannot be queried.
+            return b""

@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Decides when the kernel's sockets are read again, and spreads that work over many iterations."""
+"""Reads the kernel's sockets again when needed, and spreads that work over many iterations."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
+from pyxdp_gossip._native import OwnershipLog
+from pyxdp_gossip.agent.sessions.close_poller import SocketPoller
+from pyxdp_gossip.agent.sessions.nat import NatTracker
+from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
@@ -18,6 +22,7 @@ INTERVAL_NS: Final = NS_PER_S
 # The pause after a resync is at least this many times its duration, so resyncs use at most a tenth
 # of the agent's time.
 PAUSE_FACTOR: Final = 10
+CLOSES_PER_STEP: Final = 32_768  # Announcing this many closes takes a few milliseconds.
 
 
 class Resync:
@@ -55,6 +60,14 @@ class Resync:
         self._losses_seen, self._started_at = self._losses(), now
         self._steps = self._begin_steps(now)
 
+    def run(self, now: int) -> bytes:
+        """Runs a whole resync without a pause, and returns its records. It raises as `advance`."""
+        self.start(now)
+        parts: list[bytes] = []
+        while self.is_running:
+            parts += self.advance()
+        return b"".join(parts)
+
     def advance(self) -> Iterator[bytes]:
         """Yields the records of the next steps, for about STEP_NS.
 
@@ -78,3 +91,35 @@ class Resync:
         now = time.monotonic_ns()
         self._steps = None
         self._allowed_at = now + max(INTERVAL_NS, PAUSE_FACTOR * (now - self._started_at))
+
+
+class Reconciler:
+    """Provides the steps of a resync.
+
+    Args:
+        ownership: the log of the sessions that this host has announced.
+
+    Attributes:
+        udp_slots: the slots of the UDP services, which a resync leaves alone. The caller sets it.
+    """
+
+    def __init__(
+        self, dataplane: Dataplane, ownership: OwnershipLog, sockets: SocketPoller, nat: NatTracker
+    ) -> None:
+        self._dataplane = dataplane
+        self._ownership = ownership
+        self._sockets = sockets
+        self._nat = nat
+        self.udp_slots: Collection[int] = ()
+
+    def steps(self, now: int) -> Iterator[bytes]:
+        """Reads the sockets and conntrack, and yields events that make the tables match them."""
+        ownership = self._ownership
+        ownership.begin_reconcile(self.udp_slots)
+        for records in self._dataplane.reports.read_sockets():
+            self._sockets.add_unreported(records)
+            yield ownership.reconcile_sockets(records)
+        for records in self._nat.read_all(now):
+            yield ownership.reconcile_sockets(records)
+        while closes := ownership.reconcile_stale(CLOSES_PER_STEP, now):
+            yield closes

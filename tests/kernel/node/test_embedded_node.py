@@ -118,5 +118,5 @@ def test_running_node_accepts_single_values_and_tuples(host):
         wait_for(lambda: node.status()["services"][0]["refusal"] is None, "the listener")
         node.set_backends(gone="10.0.0.9", unserved=web)
         wait_for(lambda: node.status()["services"][0]["refusal"], "the refusal")
-        gone = node._call(lambda agent: agent.sessions.events._nat.gone)
+        gone = node._call(lambda agent: agent.sessions.sources.nat.sessions.gone)
         assert gone == {socket.inet_aton("10.0.0.9")}

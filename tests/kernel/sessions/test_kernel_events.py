@@ -21,8 +21,9 @@ from pyxdp_gossip.agent.packet_events import READS_MAX, PacketEvents
 from pyxdp_gossip.agent.reset.follow_ups import FollowUps
 from pyxdp_gossip.agent.sessions import resync as resync_module
 from pyxdp_gossip.agent.sessions.close_poller import BATCHES_MAX, POLL_BATCH
-from pyxdp_gossip.agent.sessions.event_reader import EVENTS_PER_READ, EventReader
+from pyxdp_gossip.agent.sessions.event_reader import EVENTS_PER_READ
 from pyxdp_gossip.agent.sessions.resync import INTERVAL_NS, STEP_NS
+from pyxdp_gossip.agent.sessions.sessions import SessionSources
 from pyxdp_gossip.agent.sessions.udp import UdpSessions
 from pyxdp_gossip.bpf.libbpf import possible_cpus
 from pyxdp_gossip.errors import HostError
@@ -65,38 +66,38 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> FakeKernel:
     return fake
 
 
-def reader_of(plane, log: OwnershipLog) -> EventReader:
+def reader_of(plane, log: OwnershipLog) -> SessionSources:
     echoes, inbound = Echoes(lambda *_: False), InboundPaths(lambda _: None)
     tickles = FollowUps(0)
     packets = PacketEvents(plane, tickles, echoes, inbound)
-    return EventReader(plane, log, BY_SLOT, NO_DATAGRAMS, tickles, packets)
+    return SessionSources(plane, log, BY_SLOT, NO_DATAGRAMS, tickles, packets)
 
 
-def make_reader(kernel: Any) -> EventReader:
+def make_reader(kernel: Any) -> SessionSources:
     return reader_of(kernel, kernel.log)
 
 
 @pytest.fixture
-def events(kernel: FakeKernel) -> EventReader:
+def sources(kernel: FakeKernel) -> SessionSources:
     return make_reader(kernel)
 
 
-def read(events: EventReader) -> list[IncomingEvent]:
-    return list(events.read(NOW))
+def read(sources: SessionSources) -> list[IncomingEvent]:
+    return list(sources.events.read(NOW))
 
 
-def resync(events: EventReader, kernel: FakeKernel) -> list[tuple[str, int]] | None:
+def resync(sources: SessionSources, kernel: FakeKernel) -> list[tuple[str, int]] | None:
     """Runs a resync and returns its events, or returns None if no resync was due."""
     reads = kernel.reads
-    found = list(events.resync_if_due(kernel.clock)) + read(events)
-    while events.has_backlog:
-        found += read(events)
+    found = list(sources.resync_if_due(kernel.clock)) + read(sources)
+    while sources.events.has_backlog:
+        found += read(sources)
     return None if kernel.reads == reads else kinds_and_ports(found)
 
 
 @pytest.mark.parametrize("ring", ["socket_events", "packet_events"])
 def test_claim_and_close_between_two_reads_are_reported_in_order(
-    events: EventReader, kernel: FakeKernel, ring: str
+    sources: SessionSources, kernel: FakeKernel, ring: str
 ) -> None:
     """The packet and then the socket's close arrive just before one of the rings is read."""
     read_next = getattr(kernel, ring)
@@ -107,17 +108,17 @@ def test_claim_and_close_between_two_reads_are_reported_in_order(
         kernel.socket_events.waiting.append(record(EventKind.CLOSE, 1))
 
     read_next.before_read = meanwhile
-    assert kinds_and_ports(read(events) + read(events)) == [("CLAIM", 1), ("CLOSE", 1)]
+    assert kinds_and_ports(read(sources) + read(sources)) == [("CLAIM", 1), ("CLOSE", 1)]
 
 
 def test_packet_events_go_to_the_core_grouped_by_kind(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     kinds = (EventKind.MISS, EventKind.CLAIM, EventKind.MISDIRECTED)
     kernel.packet_events.waiting = [
         record(kind, 10 * kind + number) for number in (1, 2) for kind in kinds
     ]
-    assert read(events) == [
+    assert read(sources) == [
         SocketEvents(record(EventKind.CLAIM, 41) + record(EventKind.CLAIM, 42)),
         Misses(record(EventKind.MISS, 51) + record(EventKind.MISS, 52)),
         Misdirected(record(EventKind.MISDIRECTED, 61) + record(EventKind.MISDIRECTED, 62)),
@@ -125,147 +126,151 @@ def test_packet_events_go_to_the_core_grouped_by_kind(
 
 
 def test_iteration_reads_a_bounded_number_of_packet_events(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     limit, rest = READS_MAX * EVENTS_PER_READ, 7
     kernel.packet_events.waiting = [record(EventKind.MISS, 1)] * (limit + rest)
-    counts = [len(kinds_and_ports(read(events))) for _ in range(3)]
+    counts = [len(kinds_and_ports(read(sources))) for _ in range(3)]
     assert counts == [limit, rest, 0]
 
 
 def test_close_that_sockops_does_not_report_is_found_by_polling(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     kernel.sockets = [record(EventKind.OPEN, 1, host=1), record(EventKind.OPEN, 2)]
-    assert kinds_and_ports([events.initial_sockets(NOW)]) == [("OPEN", 1), ("OPEN", 2)]
-    assert list(events.resync_if_due(NOW)) == []
+    assert kinds_and_ports([sources.initial_sockets(NOW)]) == [("OPEN", 1), ("OPEN", 2)]
+    assert list(sources.resync_if_due(NOW)) == []
     kernel.view = KernelView.ABSENT
-    assert kinds_and_ports(list(events.resync_if_due(NOW))) == [("CLOSE", 1)]
+    assert kinds_and_ports(list(sources.resync_if_due(NOW))) == [("CLOSE", 1)]
     assert unpacked(kernel.counted)[0].port == 1
 
 
-def test_polling_finds_thousands_of_closes_at_once(events: EventReader, kernel: FakeKernel) -> None:
+def test_polling_finds_thousands_of_closes_at_once(
+    sources: SessionSources, kernel: FakeKernel
+) -> None:
     ports = range(1, 1 + BATCHES_MAX * POLL_BATCH)
     kernel.sockets = [record(EventKind.OPEN, port, host=1) for port in ports]
-    events.initial_sockets(NOW)
+    sources.initial_sockets(NOW)
     kernel.view = KernelView.ABSENT
-    assert kinds_and_ports(list(events.resync_if_due(NOW))) == [("CLOSE", port) for port in ports]
+    assert kinds_and_ports(list(sources.resync_if_due(NOW))) == [("CLOSE", port) for port in ports]
 
 
 def test_session_claimed_only_from_packets_ends_with_its_socket(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     kernel.packet_events.waiting = [record(EventKind.CLAIM, 1)]
-    read(events)
-    assert list(events.resync_if_due(NOW)) == []
+    read(sources)
+    assert list(sources.resync_if_due(NOW)) == []
     kernel.view = KernelView.ABSENT
-    assert kinds_and_ports(list(events.resync_if_due(NOW))) == [("CLOSE", 1)]
-    assert list(events.resync_if_due(NOW)) == []
+    assert kinds_and_ports(list(sources.resync_if_due(NOW))) == [("CLOSE", 1)]
+    assert list(sources.resync_if_due(NOW)) == []
 
 
 def test_resync_works_without_an_interface(
-    events: EventReader, kernel: FakeKernel, monkeypatch: pytest.MonkeyPatch
+    sources: SessionSources, kernel: FakeKernel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(frame: bytes, slot: int) -> KernelView:
         raise HostError("no such device")
 
     monkeypatch.setattr(kernel, "kernel_view", refuse)
     kernel.packet_events.waiting = [record(EventKind.CLAIM, 1)]
-    read(events)
+    read(sources)
     kernel.sockets, kernel.lost = [record(EventKind.OPEN, 2)], 1
-    assert resync(events, kernel) == [("OPEN", 2)]
+    assert resync(sources, kernel) == [("OPEN", 2)]
 
 
 def test_udp_claims_do_not_delay_polling_for_closes(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     udp = [record(EventKind.CLAIM, port, slot=9) for port in range(POLL_BATCH)]
     kernel.packet_events.waiting = [*udp, record(EventKind.CLAIM, 1)]
-    read(events)
+    read(sources)
     kernel.view = KernelView.ABSENT
-    assert kinds_and_ports(list(events.resync_if_due(NOW))) == [("CLOSE", 1)]
+    assert kinds_and_ports(list(sources.resync_if_due(NOW))) == [("CLOSE", 1)]
 
 
 @pytest.mark.parametrize("is_limited_to_cgroup", [True, False])
 def test_old_sockets_are_polled_if_sockops_is_limited_to_a_cgroup(
-    events: EventReader, kernel: FakeKernel, is_limited_to_cgroup: bool
+    sources: SessionSources, kernel: FakeKernel, is_limited_to_cgroup: bool
 ) -> None:
     kernel.is_limited_to_cgroup = is_limited_to_cgroup
     kernel.sockets = [record(EventKind.OPEN, 1)]
-    events.initial_sockets(NOW)
+    sources.initial_sockets(NOW)
     kernel.view = KernelView.ABSENT
     ended = [("CLOSE", 1)] if is_limited_to_cgroup else []
-    assert kinds_and_ports(list(events.resync_if_due(NOW))) == ended
+    assert kinds_and_ports(list(sources.resync_if_due(NOW))) == ended
 
 
 def test_polling_stops_once_sockops_reports_the_client_again(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     kernel.sockets = [record(EventKind.OPEN, 1, host=1)]
-    events.initial_sockets(NOW)
+    sources.initial_sockets(NOW)
     kernel.socket_events.waiting = [record(EventKind.OPEN, 1)]
-    assert kinds_and_ports(read(events)) == [("OPEN", 1)]
+    assert kinds_and_ports(read(sources)) == [("OPEN", 1)]
     kernel.view = KernelView.ABSENT
-    assert list(events.resync_if_due(NOW)) == []
+    assert list(sources.resync_if_due(NOW)) == []
 
 
 def test_initial_read_reports_missing_and_stale_sessions(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     kernel.own(1)
     kernel.own(2)
     kernel.sockets = [record(EventKind.OPEN, port) for port in (2, 3)]
-    assert kinds_and_ports([events.initial_sockets(NOW)]) == [("OPEN", 3), ("CLOSE", 1)]
+    assert kinds_and_ports([sources.initial_sockets(NOW)]) == [("OPEN", 3), ("CLOSE", 1)]
 
 
 # ---- resync ----
 
 
 def test_failed_initial_read_is_repeated_by_the_resync(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     kernel.own(1)
     kernel.sockets = [record(EventKind.OPEN, 1), record(EventKind.OPEN, 2)]
     kernel.refuses = True
-    for call in (lambda: events.initial_sockets(NOW), lambda: resync(events, kernel)):
+    for call in (lambda: sources.initial_sockets(NOW), lambda: resync(sources, kernel)):
         with pytest.raises(HostError):
             call()
     kernel.refuses = False
-    assert resync(events, kernel) == [("OPEN", 2)]
+    assert resync(sources, kernel) == [("OPEN", 2)]
 
 
-def test_lost_events_cause_one_resync(events: EventReader, kernel: FakeKernel) -> None:
+def test_lost_events_cause_one_resync(sources: SessionSources, kernel: FakeKernel) -> None:
     for _ in range(2):
         kernel.lost += 3
         kernel.clock += INTERVAL_NS
-        assert resync(events, kernel) == []
+        assert resync(sources, kernel) == []
         kernel.clock += INTERVAL_NS
-        assert resync(events, kernel) is None
+        assert resync(sources, kernel) is None
 
 
 def test_events_lost_before_the_agent_started_cause_no_resync(kernel: FakeKernel) -> None:
     kernel.lost = 9
-    events = make_reader(kernel)
-    assert resync(events, kernel) is None
+    sources = make_reader(kernel)
+    assert resync(sources, kernel) is None
 
 
-def test_resync_reports_missing_and_stale_sessions(events: EventReader, kernel: FakeKernel) -> None:
+def test_resync_reports_missing_and_stale_sessions(
+    sources: SessionSources, kernel: FakeKernel
+) -> None:
     kernel.own(1)
     kernel.own(2)
     kernel.own(3, flags=LINGER)
     kernel.own(4, flags=LINGER)
     kernel.sockets = [record(EventKind.OPEN, port) for port in (2, 3, 5)]
     kernel.lost = 1
-    assert resync(events, kernel) == [("OPEN", 3), ("OPEN", 5), ("CLOSE", 1)]
+    assert resync(sources, kernel) == [("OPEN", 3), ("OPEN", 5), ("CLOSE", 1)]
 
 
 def test_resync_pauses_for_events_and_respects_them(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     """Session 4 opens after the resync has passed its place, and must not be closed."""
 
     def iteration() -> list[tuple[str, int]]:
-        found = read(events)
+        found = read(sources)
         for batch in found:
             kernel.log.absorb(batch.records, clock=1, position=1, now_ms=0)
         return kinds_and_ports(found)
@@ -274,22 +279,22 @@ def test_resync_pauses_for_events_and_respects_them(
         kernel.own(port)
     kernel.sockets = [record(EventKind.OPEN, port) for port in (2, 5)]
     kernel.lost, kernel.read_ns = 1, STEP_NS
-    assert list(events.resync_if_due(NOW)) == []
-    assert (iteration(), events.has_backlog) == ([], True)
+    assert list(sources.resync_if_due(NOW)) == []
+    assert (iteration(), sources.events.has_backlog) == ([], True)
     kernel.socket_events.waiting = [record(EventKind.OPEN, 4), record(EventKind.OPEN, 3)]
     assert iteration() == [("OPEN", 4), ("OPEN", 3), ("OPEN", 5)]
-    assert (iteration(), events.has_backlog) == ([("CLOSE", 1)], False)
+    assert (iteration(), sources.events.has_backlog) == ([("CLOSE", 1)], False)
 
 
-def test_resync_leaves_udp_sessions_alone(events: EventReader, kernel: FakeKernel) -> None:
+def test_resync_leaves_udp_sessions_alone(sources: SessionSources, kernel: FakeKernel) -> None:
     kernel.own(1, slot=UDP_SLOT)
     kernel.own(2)
     kernel.lost = 1
-    assert resync(events, kernel) == [("CLOSE", 2)]
+    assert resync(sources, kernel) == [("CLOSE", 2)]
 
 
 def test_resync_claims_a_socket_whose_session_another_host_claimed(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     """Either this host's event was lost, or the client has reused its port on another host.
 
@@ -301,85 +306,85 @@ def test_resync_claims_a_socket_whose_session_another_host_claimed(
     log.apply(PEER, OPEN_KINDS[4], rival, slots, clock=9, position=1, now_ms=0)
     kernel.sockets = [record(EventKind.OPEN, 1)]
     kernel.lost = 1
-    assert resync(events, kernel) == [("OPEN", 1)]
+    assert resync(sources, kernel) == [("OPEN", 1)]
 
 
 NEW_SLOT = 3
 
 
-def add_service(events: EventReader) -> SocketEvents:
-    events.change_services({**BY_SLOT, NEW_SLOT: Service(VIPS[4], PORT + 1, "tcp")})
-    return events.initial_sockets(NOW)
+def add_service(sources: SessionSources) -> SocketEvents:
+    sources.change_services({**BY_SLOT, NEW_SLOT: Service(VIPS[4], PORT + 1, "tcp")})
+    return sources.initial_sockets(NOW)
 
 
 def test_added_service_has_its_existing_sockets_reported(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
-    events.initial_sockets(NOW)
+    sources.initial_sockets(NOW)
     kernel.own(1)
     kernel.sockets = [record(EventKind.OPEN, 1), record(EventKind.OPEN, 2, NEW_SLOT)]
-    assert kinds_and_ports([add_service(events)]) == [("OPEN", 2)]
-    assert resync(events, kernel) is None
+    assert kinds_and_ports([add_service(sources)]) == [("OPEN", 2)]
+    assert resync(sources, kernel) is None
 
 
 def test_events_lost_while_a_service_is_added_cause_a_resync(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     def lose() -> None:
         kernel.lost += 1
 
     kernel.while_read = lose
-    add_service(events)
+    add_service(sources)
     kernel.while_read = lambda: None
     kernel.clock += INTERVAL_NS
-    assert resync(events, kernel) == []
+    assert resync(sources, kernel) == []
     kernel.clock += INTERVAL_NS
-    assert resync(events, kernel) is None
+    assert resync(sources, kernel) is None
 
 
 def test_failed_read_for_an_added_service_is_repeated_by_the_resync(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     kernel.refuses = True
     with pytest.raises(HostError):
-        add_service(events)
+        add_service(sources)
     kernel.refuses = False
     kernel.sockets = [record(EventKind.OPEN, 2, NEW_SLOT)]
-    assert resync(events, kernel) == [("OPEN", 2)]
+    assert resync(sources, kernel) == [("OPEN", 2)]
 
 
 def test_resyncs_are_a_second_apart_and_cover_losses_in_between(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     kernel.lost = 1
-    assert resync(events, kernel) == []
+    assert resync(sources, kernel) == []
     kernel.lost = 2
     kernel.clock += INTERVAL_NS - 1
-    assert resync(events, kernel) is None
+    assert resync(sources, kernel) is None
     kernel.clock += 1
-    assert resync(events, kernel) == []
+    assert resync(sources, kernel) == []
     assert kernel.reads == 2
 
 
 def test_long_resyncs_take_at_most_a_tenth_of_the_time(
-    events: EventReader, kernel: FakeKernel
+    sources: SessionSources, kernel: FakeKernel
 ) -> None:
     kernel.read_ns = 700_000_000
     began = kernel.clock
     kernel.lost = 1
-    assert resync(events, kernel) == []
+    assert resync(sources, kernel) == []
     kernel.lost = 2
     kernel.clock = began + 11 * kernel.read_ns - 1
-    assert resync(events, kernel) is None
+    assert resync(sources, kernel) is None
     kernel.clock += 1
-    assert resync(events, kernel) == []
+    assert resync(sources, kernel) == []
 
 
 # ---- with real programs and sockets ----
 
 
 @contextmanager
-def attached_reader(host: HostUnderTest) -> Iterator[EventReader]:
+def attached_reader(host: HostUnderTest) -> Iterator[SessionSources]:
     """Attaches the sockops program, and yields a reader of its events."""
     host.namespace.run(host.plane.attachments.attach_sessions)
     log = OwnershipLog(host.plane.table4, host.plane.table6, OWN_HOST)
@@ -389,7 +394,7 @@ def attached_reader(host: HostUnderTest) -> Iterator[EventReader]:
 
 
 def expect_events(
-    host: HostUnderTest, events: EventReader, wanted: list[tuple[str, int]], *quiet: int
+    host: HostUnderTest, sources: SessionSources, wanted: list[tuple[str, int]], *quiet: int
 ) -> None:
     """Waits for the `wanted` events and compares them. The `quiet` ports must have no events."""
     found: list[tuple[str, int]] = []
@@ -397,7 +402,7 @@ def expect_events(
 
     def arrived() -> bool:
         now = time.monotonic_ns()
-        for read_now in (events.read, events.resync_if_due):
+        for read_now in (sources.events.read, sources.resync_if_due):
             events_now = host.namespace.run(lambda read_now=read_now: list(read_now(now)))
             found.extend(event for event in kinds_and_ports(events_now) if event[1] in ports)
         return len(found) >= len(wanted)
@@ -406,8 +411,8 @@ def expect_events(
     assert found == wanted
 
 
-def initial_events(host: HostUnderTest, events: EventReader) -> list[tuple[str, int]]:
-    return kinds_and_ports([host.namespace.run(events.initial_sockets, time.monotonic_ns())])
+def initial_events(host: HostUnderTest, sources: SessionSources) -> list[tuple[str, int]]:
+    return kinds_and_ports([host.namespace.run(sources.initial_sockets, time.monotonic_ns())])
 
 
 @IPV4_SUFFICES
@@ -418,10 +423,10 @@ def test_claim_from_a_packet_is_read_before_the_reset_of_its_socket(
     port = next(_ports)
     with (
         host_under_test(pair[0]) as host,
-        attached_reader(host) as events,
+        attached_reader(host) as sources,
         connected(pair, family, port) as live,
     ):
-        expect_events(host, events, [("OPEN", port)])
+        expect_events(host, sources, [("OPEN", port)])
         host.remembers_syns = True
         assert host.run(live.segment("S", ack=0)).ending == "passed_syn"
         host.put(CLIENTS[family], port, SLOTS[family], Entry(PEER))
@@ -429,7 +434,7 @@ def test_claim_from_a_packet_is_read_before_the_reset_of_its_socket(
         live.client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, ABORT)
         live.client.close()
         wait_for(lambda: live.state() == "", "the reset")
-        expect_events(host, events, [("CLAIM", port), ("CLOSE", port)])
+        expect_events(host, sources, [("CLAIM", port), ("CLOSE", port)])
 
 
 @IPV4_SUFFICES
@@ -442,13 +447,13 @@ def test_existing_socket_is_reported_at_the_start_and_when_it_closes(
     with (
         host_under_test(pair[0]) as host,
         connected(pair, family, port) as live,
-        attached_reader(host) as events,
+        attached_reader(host) as sources,
     ):
-        assert ("OPEN", port) in initial_events(host, events)
+        assert ("OPEN", port) in initial_events(host, sources)
         live.client.close()
         live.wait_for_state("CLOSE-WAIT")
         live.server.close()
-        expect_events(host, events, [("CLOSE", port)])
+        expect_events(host, sources, [("CLOSE", port)])
 
 
 @pytest.mark.needs("namespaces", "btf", "cgroups")
@@ -457,13 +462,13 @@ def test_table_stands_in_for_a_bound_socket_but_not_in_the_poll_for_its_close(pa
     with (
         host_under_test(pair[0]) as host,
         connected(pair, 4, port) as live,
-        attached_reader(host) as events,
+        attached_reader(host) as sources,
     ):
         segment, view = live.segment("A"), host.plane.queries.kernel_view
         live.server.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
         host.put(CLIENTS[4], port, slot, Entry(OWN_HOST))
         assert host.namespace.run(view, segment) is KernelView.ABSENT
-        initial_events(host, events)
+        initial_events(host, sources)
         maps = host.plane.maps
         maps.heartbeat(time.monotonic_ns() - 2 * NS_PER_S)
         maps.publish(maps.config._replace(silence_s=0))
@@ -490,9 +495,9 @@ def test_session_whose_event_was_lost_is_found_by_the_resync(pair: Pair, family:
     port = next(_ports)
     with (
         host_under_test(pair[0]) as host,
-        attached_reader(host) as events,
+        attached_reader(host) as sources,
         connected(pair, family, port),
     ):
         wait_for(lambda: bool(host.socket_events()), "the event")  # Reading the event discards it.
         count_as_lost(host)
-        expect_events(host, events, [("OPEN", port)])
+        expect_events(host, sources, [("OPEN", port)])
