@@ -18,6 +18,7 @@ from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.dataplane import check_hand_off
 from pyxdp_gossip.dataplane.checks import faults, interface_hint
 from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.dataplane.identity import id_file_warning, store_id
 from pyxdp_gossip.dataplane.loops.xsk_loops import needs_generic_mode
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
@@ -154,6 +155,16 @@ def make_core(
     )
     core.handle_event(SeedsChanged(config.gossip.members), now)
     return core
+
+
+def store_picked_id(config: Config, log: Logger) -> None:
+    """Stores the id for the next start, and warns if its file was invalid or is not writable."""
+    if warning := id_file_warning(config):
+        log.warning("config warning", text=warning)
+    try:
+        store_id(config)
+    except OSError as error:
+        log.warning("id not stored", file=str(config.host.id_file), reason=error.strerror)
 
 
 def warn_of_settings_without_effect(config: Config, log: Logger) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from dataclasses import replace
 
 from pyxdp_gossip import netlink
@@ -23,6 +23,32 @@ from pyxdp_gossip.dataplane.uplink_choice import read_id_file, underlay_address,
 from pyxdp_gossip.descriptors.atomic_file import write_atomically
 from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import ConfigError
+
+
+class IdentityChooser:
+    """Chooses the identity for each start of an agent, which starts again if its id is taken.
+
+    Attributes:
+        is_picked: whether the configuration leaves the id to the agent.
+    """
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self._taken: set[int] = set()
+        self.is_picked = config.host.id == AUTO_ID
+
+    def choose(self, running: Config | None) -> Config:
+        """Returns the configuration for the next start. It raises as `with_identity`.
+
+        Args:
+            running: the configuration of the previous start, whose live settings continue.
+        """
+        config = replace(running, host=self._config.host) if running else self._config
+        return with_identity(config, self._taken)
+
+    def exclude(self, ids: Iterable[int]) -> None:
+        """Keeps `choose` from picking these ids, which other hosts have."""
+        self._taken.update(ids)
 
 
 def with_identity(config: Config, taken: Container[int] = ()) -> Config:

@@ -9,10 +9,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any
 
 from pyxdp_gossip.agent.runtime.parts import AgentParts
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.dataplane import check_hand_off
+from pyxdp_gossip.config.host import HostConfig
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip.events import KeysChanged
@@ -59,6 +62,24 @@ def apply(
     pause()
     if announced is not None:
         announcing.withdraw_old_tables()
+
+
+def reload_reply(before: Config, after: Config, new: Config, host: HostConfig) -> dict[str, Any]:
+    """Builds the reply of the `reload` command.
+
+    Args:
+        before, after: the configurations in effect before and after the reload.
+        new: the configuration that was requested.
+        host: [host] as the file had it at the start, without the id and the interface that the
+            agent chose.
+    """
+    kept = set(before.services).intersection(after.services)
+    return {
+        "added": [str(service) for service in after.services if service not in kept],
+        "removed": [str(service) for service in before.services if service not in kept],
+        "waits": replace(after, host=host).waits_for_restart(new),
+        "keys": [key.id for key in after.gossip.keys],
+    }
 
 
 def _change_services(parts: AgentParts, pause: Callable[[], None]) -> None:
