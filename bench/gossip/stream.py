@@ -17,7 +17,7 @@ from bench.gossip.codec import RECORDS_PER_DATAGRAM, events
 from bench.gossip.figures import Effort, Row, row
 from bench.gossip.pop import GOSSIP_PORT, GossipPop, pop_of, wait_until
 from pyxdp_gossip._native import OwnershipLog, OwnerStates, SessionTable, buckets_for
-from pyxdp_gossip.agent.network.sockets import GossipSocket
+from pyxdp_gossip.agent.network.gossip_socket import GossipSocket
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.event_records import EVENT, EventKind
 from pyxdp_gossip.gossip import GossipCore, LocalHost

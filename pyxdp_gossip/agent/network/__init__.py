@@ -9,7 +9,7 @@
 * Changes of the membership. `peers.py` applies the gossip core's events to the templates and to the
   destinations of unicast gossip. `discovery.py` resolves the configured members.
 
-`sockets.py` owns the UDP sockets. `probes.py` sends probes and socket queries to the peers' XDP
-programs, and measures the paths from the peers. `wakeup.py` wakes the agent for urgent gossip.
+`gossip_socket.py` sends and receives the gossip, and wakes the agent if it is urgent. `probes.py`
+sends probes and socket queries to the peers' XDP programs, and measures the paths from the peers.
 `echoes.py` tests that the packets which the peers forward arrive here.
 """

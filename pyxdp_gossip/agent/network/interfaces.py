@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from pyxdp_gossip import netlink, problems
-from pyxdp_gossip.agent.network.sockets import GossipSocket
+from pyxdp_gossip.agent.network.gossip_socket import GossipSocket
 from pyxdp_gossip.api.events import InterfaceChanged, InterfaceState
 from pyxdp_gossip.dataplane.checks import interface_hint
 from pyxdp_gossip.dataplane.dataplane import Dataplane

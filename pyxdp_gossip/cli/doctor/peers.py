@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from pyxdp_gossip.agent.health.pop_checks import CLOCK_SKEW_MAX_MS
-from pyxdp_gossip.agent.network.sockets import GossipSocket
+from pyxdp_gossip.agent.network.gossip_socket import GossipSocket
 from pyxdp_gossip.api.status import (
     Status,
 )

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from pyxdp_gossip._native import READ_BATCH
-from pyxdp_gossip.agent.network.sockets import PROBE_PORTS, GossipSocket, ProbeSocket
-from pyxdp_gossip.agent.network.wakeup import GossipWakeup
+from pyxdp_gossip.agent.network.gossip_socket import GossipSocket, GossipWakeup
+from pyxdp_gossip.agent.network.probes import PROBE_PORTS, ProbeSocket
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip.reset.socket_queries import IN_FLIGHT_MAX
 from pyxdp_gossip.gossip.sealing import Envelope

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from pyxdp_gossip.agent.network.sockets import GossipSocket
+from pyxdp_gossip.agent.network.gossip_socket import GossipSocket
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.codec import PAYLOAD_MAX, encode_message

@@ -6,7 +6,7 @@ from __future__ import annotations
 import socket
 from ipaddress import ip_address
 
-from pyxdp_gossip.agent.network.sockets import GossipSocket
+from pyxdp_gossip.agent.network.gossip_socket import GossipSocket
 
 GROUP = ip_address("239.192.7.1")
 
