@@ -13,7 +13,7 @@ from enum import IntEnum
 
 import pytest
 
-from pyxdp_gossip.dataplane.attachments import VLAN_KEPT
+from pyxdp_gossip.dataplane.maps.uplink_maps import VLAN_KEPT
 from pyxdp_gossip.event_records import CloseReason, EventKind, ResetCause
 from pyxdp_gossip.forward.control_messages import Echo
 from pyxdp_gossip.forward.hand_off import ListenerLookup, Refusal
