@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Reads and builds `struct xg_event`, the record that the BPF programs send to user space.
 
-The native record codec takes the same records as its input.
+The native record codec takes the same records as its input. `KernelView` is the result of the
+programs' socket lookups.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from pyxdp_gossip._native import (
     SERVICE_UNKNOWN,
     EventStruct,
 )
-from pyxdp_gossip.session import Address
+from pyxdp_gossip.addresses import Address
 
 EVENT = EventStruct
 # The local slot to which a peer's service is mapped if this host does not have that service.
@@ -87,6 +88,22 @@ class ResetCause(IntEnum):
     NO_SOCKET = 6
     NO_REPLY = 7
     OUT_OF_WINDOW = 8
+
+
+class KernelView(IntEnum):
+    """The result of a kernel's socket lookup for one segment of a session."""
+
+    ABSENT = 0
+    """No socket has these addresses and ports. Listening sockets do not count."""
+    UNCONFIRMED = 1
+    """The result is inconclusive: the socket does not match the segment, or the lookup failed."""
+    TRANSIENT = 2
+    """The connection is opening or closing, or the segment has a valid SYN cookie.
+
+    The host does not claim such a session.
+    """
+    FULL = 3
+    """A full socket holds the session, and the segment matches it."""
 
 
 class EventRecord(EventStruct):

@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.netlink.table_routes import TableRoute, add_route, remove_route, routes_of
-from pyxdp_gossip.session import Address
 
 
 def sorted_routes(table: int) -> list[TableRoute]:

@@ -13,20 +13,13 @@ from dataclasses import replace
 from ipaddress import ip_network
 from typing import Final, get_args
 
+from pyxdp_gossip.addresses import Prefix
 from pyxdp_gossip.config import announce, gossip
 from pyxdp_gossip.config.key_file import Key, key_list, validate_keys
 from pyxdp_gossip.config.redaction import redacted
 from pyxdp_gossip.config.schema import Setting
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.session import (
-    Forward,
-    Prefix,
-    Service,
-    ServiceLike,
-    Sessions,
-    service_list,
-    service_of,
-)
+from pyxdp_gossip.session import Forward, Service, ServiceLike, Sessions, service_list, service_of
 
 SINCE_MAX_S: Final = 2**63 // 1000  # A history query has 64 bits for its time in ms.
 

@@ -10,10 +10,10 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, Self
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.config.text_file import read_text
 from pyxdp_gossip.config.value_types import explain_address, without_brackets
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.session import Address
 
 MEMBERS_MAX: Final = 256
 """The maximum length of a member list.

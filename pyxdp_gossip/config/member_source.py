@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.config.gossip import GossipConfig
 from pyxdp_gossip.config.member_list import MemberList, read_members
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.session import Address
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.config.host import HOST_ID_MAX
 from pyxdp_gossip.config.schema import Setting, key, keys_of
 from pyxdp_gossip.config.table_reader import TableReader
 from pyxdp_gossip.config.value_types import ADDRESS, MAC, integer
-from pyxdp_gossip.session import Address
 
 
 @dataclass(frozen=True, slots=True)

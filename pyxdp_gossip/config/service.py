@@ -17,6 +17,7 @@ from itertools import chain, filterfalse, product
 from operator import attrgetter
 from typing import Any, Final
 
+from pyxdp_gossip.addresses import PORT_MAX, Prefix, address_of
 from pyxdp_gossip.config.announce import CHECK
 from pyxdp_gossip.config.dataplane import FORWARD
 from pyxdp_gossip.config.redaction import redacted
@@ -33,7 +34,7 @@ from pyxdp_gossip.config.value_types import (
     one_or_list,
 )
 from pyxdp_gossip.errors import ConfigError, abbreviate_list
-from pyxdp_gossip.session import PORT_MAX, Forward, Prefix, Protocol, Service, address_of
+from pyxdp_gossip.session import Forward, Protocol, Service
 
 # The maximum number of services per host. Each host sends its whole list to every peer.
 SERVICES_MAX: Final = 4096

@@ -9,8 +9,9 @@ from ipaddress import collapse_addresses, ip_network
 from itertools import groupby
 from typing import Any, Final
 
+from pyxdp_gossip.addresses import Address, Prefix
 from pyxdp_gossip.errors import abbreviate_list
-from pyxdp_gossip.session import Address, Prefix, Service
+from pyxdp_gossip.session import Service
 
 LISTED_MAX: Final = 8
 """Up to this many services or addresses are listed one by one."""

@@ -10,6 +10,7 @@ from typing import Self
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import release_dead_queues
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.dataplane.adoption.adoption import open_maps
 from pyxdp_gossip.dataplane.attachments import Attachments
@@ -32,7 +33,7 @@ from pyxdp_gossip.dataplane.table_growth import TableGrowth
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.forwarder import unpack_services
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Service
 
 # Clearing a slot takes several system calls, after each of which another thread may hold the GIL.
 SLOTS_PER_STEP = 32

@@ -30,13 +30,12 @@ from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.lost_clients import hash_key
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
-from pyxdp_gossip.event_records import ResetCause
+from pyxdp_gossip.event_records import KernelView, ResetCause
 from pyxdp_gossip.forward.explanation import Action, Explanation, Step, explain
 from pyxdp_gossip.forward.forwarder import Forwarder, pack_services
 from pyxdp_gossip.forward.live_steps import live_step
 from pyxdp_gossip.forward.stats import SENTENCES, VERDICTS
 from pyxdp_gossip.forward.tunnel_receiver import TunnelReceiver
-from pyxdp_gossip.session import KernelView
 
 VIEWS: Final = {  # Maps the XDP action that xg_query returns to its meaning.
     "pass": KernelView.FULL,

@@ -25,6 +25,7 @@ from pyxdp_gossip._native import (
     StampStruct,
     queue_progress,
 )
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, BpfObject
 from pyxdp_gossip.dataplane.live_explain import explain_live, receiver_of
 from pyxdp_gossip.dataplane.maps.counters import ServiceCountsReader, read_counters
@@ -47,7 +48,7 @@ from pyxdp_gossip.forward.hand_off import HandOffRules
 from pyxdp_gossip.forward.quic_lb import QuicLb
 from pyxdp_gossip.forward.stats import Statistics
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Service
 
 
 @dataclass(frozen=True, slots=True)

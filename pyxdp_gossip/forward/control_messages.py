@@ -17,8 +17,8 @@ from pyxdp_gossip._native import (
     GUE_QUERY_REPLY,
     SHIM_FORMAT,
 )
+from pyxdp_gossip.event_records import KernelView
 from pyxdp_gossip.forward.encapsulation import IP_LEN, UDP_LEN
-from pyxdp_gossip.session import KernelView
 
 QUERY_SEGMENT_LEN: Final = 60  # A socket query reserves enough bytes for an IPv6 and a TCP header.
 # Maps each value of `enum xg_sock_state` to its `KernelView`.

@@ -9,9 +9,10 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, cast
 
 from pyxdp_gossip import _native
+from pyxdp_gossip.addresses import Address, address_of, unpacked16
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.forward.stats import SENTENCES, VERDICTS
-from pyxdp_gossip.session import PROTOCOLS, Address, Session, address_of, unpacked16
+from pyxdp_gossip.session import PROTOCOLS, Session
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from pyxdp_gossip._native import EXEMPT_MAX, SERVICE_SLOTS, TAKERS_MAX
 from pyxdp_gossip._native.structs import codec_of, offset_of, size_of
-from pyxdp_gossip.session import Prefix, packed16, unpacked16
+from pyxdp_gossip.addresses import Prefix, packed16, unpacked16
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

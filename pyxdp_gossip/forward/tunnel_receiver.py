@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Self
 
 from pyxdp_gossip._native import PeerStruct, SenderStruct
+from pyxdp_gossip.addresses import Address, address_of, packed16, unpacked16
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS, mac_of
-from pyxdp_gossip.session import Address, address_of, packed16, unpacked16
 
 
 @dataclass(frozen=True, slots=True)

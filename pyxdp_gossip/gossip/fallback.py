@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.gossip.events import FallbackChanged, MemberState, SeedsChanged
 from pyxdp_gossip.gossip.membership.heartbeats import Heartbeats
 from pyxdp_gossip.gossip.membership.hello import HelloSender
@@ -37,7 +38,6 @@ from pyxdp_gossip.gossip.state.rate_limit import OncePerInterval
 from pyxdp_gossip.gossip.wire.codec import encode_message
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import MulticastMissing
-from pyxdp_gossip.session import Address
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
 # A lease outlasts a lost renewal. Multicast that returns only briefly does not end it either.

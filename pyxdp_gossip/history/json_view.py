@@ -5,9 +5,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from pyxdp_gossip.addresses import format_endpoint
 from pyxdp_gossip.event_records import CloseReason, EventKind, ResetCause
 from pyxdp_gossip.gossip.wire.messages import Anomaly
-from pyxdp_gossip.session import PROTOCOL_NUMBERS, format_endpoint
+from pyxdp_gossip.session import PROTOCOL_NUMBERS
 
 NO_HOST: Final = 0xFFFF
 NAMES: Final = {

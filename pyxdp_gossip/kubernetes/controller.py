@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol, Self
 from lightkube import AsyncClient
 from lightkube.operators import in_
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.api.status import (
     Status,
 )
@@ -34,7 +35,7 @@ from pyxdp_gossip.kubernetes.models import EndpointSlice, Node, Secret
 from pyxdp_gossip.kubernetes.reports import Pod, ReportWriter
 from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.problems import SERVICE_SKIPPED, UNKNOWN_DATA_PLANE
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Service
 
 STEP_S: Final = 1.0  # The agent's state is polled at this interval.
 DEBOUNCE_S: Final = 0.1  # Changes that arrive within this time share one reload.

@@ -9,10 +9,11 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import Any, Final
 
+from pyxdp_gossip.addresses import Address, format_endpoint
 from pyxdp_gossip.config.service import SERVICES_MAX
 from pyxdp_gossip.kubernetes import models
 from pyxdp_gossip.kubernetes.models import EndpointSlice
-from pyxdp_gossip.session import Address, Protocol, Service, format_endpoint
+from pyxdp_gossip.session import Protocol, Service
 
 KEEP: Final = "pyxdp-gossip/keep"
 """The annotation that selects a Service with "true", or excludes it with "false"."""

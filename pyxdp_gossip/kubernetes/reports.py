@@ -18,10 +18,10 @@ from lightkube.models.meta_v1 import ObjectMeta, OwnerReference
 from lightkube.resources.coordination_v1 import Lease
 from lightkube.resources.core_v1 import Event
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.kubernetes.desired import Selected
 from pyxdp_gossip.kubernetes.mirror import CONFLICT, NAME
-from pyxdp_gossip.session import Address
 
 LEASE_INTERVAL_S: Final = 10.0  # As for a kubelet's Lease. The session count lags by this time.
 LEASE_DURATION_S: Final = 30

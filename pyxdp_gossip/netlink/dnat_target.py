@@ -26,6 +26,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink import dnat_match as nft
 from pyxdp_gossip.netlink.conntrack import FAMILY, HEADERS, NETLINK_NETFILTER
@@ -54,7 +55,7 @@ from pyxdp_gossip.netlink.nat_rules import (
 )
 from pyxdp_gossip.netlink.routes import local_addresses
 from pyxdp_gossip.netlink.socket import HEADER, NetlinkError, query, query_all
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Service
 
 GETSETELEM: Final = 10 << 8 | 13  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETSETELEM
 META_IIF, META_IIFNAME, META_NFPROTO, META_L4PROTO = 4, 6, 15, 16

@@ -15,6 +15,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import NamedTuple, TypedDict
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.errors import HostError, suppress_absence
 from pyxdp_gossip.netlink import ethtool
 from pyxdp_gossip.netlink.messages import (
@@ -61,7 +62,6 @@ from pyxdp_gossip.netlink.socket import (
     query_all,
     query_family,
 )
-from pyxdp_gossip.session import Address
 
 RTM_GETLINK, RTM_GETADDR = 18, 22
 

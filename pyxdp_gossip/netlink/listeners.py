@@ -11,6 +11,7 @@ from functools import cache, partial
 from ipaddress import ip_address
 from typing import Final
 
+from pyxdp_gossip.addresses import Address, unpacked16
 from pyxdp_gossip.netlink.interfaces import Link, index_of
 from pyxdp_gossip.netlink.messages import values_of
 from pyxdp_gossip.netlink.nat_rules import dnat_scope
@@ -21,7 +22,7 @@ from pyxdp_gossip.netlink.socket import (
     no_module,
     query_all,
 )
-from pyxdp_gossip.session import Address, Service, unpacked16
+from pyxdp_gossip.session import Service
 
 TCP_CLOSE, TCP_LISTEN = 7, 10  # An unconnected UDP socket is in the state TCP_CLOSE.
 TCP_ESTABLISHED: Final = 1

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Iterable
 from contextlib import suppress
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.descriptors.closing import Closing
 from pyxdp_gossip.netlink.messages import (
     NDA_DST,
@@ -35,7 +36,6 @@ from pyxdp_gossip.netlink.socket import (
     NetlinkSocket,
     messages,
 )
-from pyxdp_gossip.session import Address
 
 EVERYTHING = frozenset(("link", "neighbour", "route", "address"))
 

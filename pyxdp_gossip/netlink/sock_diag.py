@@ -9,9 +9,9 @@ import sys
 from collections.abc import Collection, Mapping
 from itertools import pairwise
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.netlink.messages import build_request
 from pyxdp_gossip.netlink.socket import NLM_F_DUMP, host_error
-from pyxdp_gossip.session import Address
 
 Services = Mapping[tuple[Address, int], int]
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from ipaddress import collapse_addresses, ip_address, ip_network
 from typing import Any, Final, NamedTuple
 
+from pyxdp_gossip.addresses import Address, Prefix
 from pyxdp_gossip.netlink.interfaces import RT_SCOPE_UNIVERSE
 from pyxdp_gossip.netlink.messages import (
     ROUTE,
@@ -44,7 +45,6 @@ from pyxdp_gossip.netlink.socket import (
     query_all,
     query_family,
 )
-from pyxdp_gossip.session import Address, Prefix
 
 ROUTE_PROTOCOL: Final = NEIGHBOUR_PROTOCOL
 """Marks this program's routes ("proto 88" in `ip route`). Other routes are never changed."""

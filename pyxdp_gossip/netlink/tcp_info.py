@@ -8,10 +8,11 @@ import socket
 import struct
 from typing import Final, NamedTuple
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.netlink.messages import build_request, read
 from pyxdp_gossip.netlink.sock_diag import SOCK_DIAG_BY_FAMILY
 from pyxdp_gossip.netlink.socket import NETLINK_SOCK_DIAG, NetlinkError, host_error, query
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Service
 
 INET_DIAG_INFO: Final = 2
 TCP_LISTEN: Final = 10

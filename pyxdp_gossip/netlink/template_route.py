@@ -11,8 +11,8 @@ from ipaddress import ip_address
 from typing import Final
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.session import Address
 
 RESOLVE_TIMEOUT_S: Final = 3.0  # By default the kernel sends three solicitations, a second apart.
 POLL_INTERVAL_S: Final = 0.002

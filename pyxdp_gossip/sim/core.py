@@ -3,11 +3,11 @@
 
 from __future__ import annotations
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.gossip.core import GossipCore
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.state.member import Incarnation, Member
 from pyxdp_gossip.gossip.state.outbox import Endpoint
-from pyxdp_gossip.session import Address
 from pyxdp_gossip.sim.costs import Cpu, MeteredMembers
 
 GENERATION = 1  # The generation of the first service list that a host announces.

@@ -5,13 +5,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.errors import PeerError
 from pyxdp_gossip.gossip.sealing import Aead, Envelope, Opener
 from pyxdp_gossip.gossip.wire.codec import decode_payload
 from pyxdp_gossip.gossip.wire.header import VERSION, DatagramType, Header, decode_header
 from pyxdp_gossip.gossip.wire.messages import Message
-from pyxdp_gossip.session import Address
 
 DatagramId = tuple[int, int, int]  # A datagram is identified by its sender, salt and counter.
 # The number of decrypted datagrams that are cached, which is enough for all datagrams in flight. If

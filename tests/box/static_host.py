@@ -12,12 +12,13 @@ import sys
 from ipaddress import IPv4Address
 from pathlib import Path
 
+from pyxdp_gossip.addresses import parse_endpoint
 from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.popbox import Box, leftovers, names
-from pyxdp_gossip.session import Service, parse_endpoint
+from pyxdp_gossip.session import Service
 
 TUNNEL_PORT = 6080
 # The gossip's multicast group. Floods are sent to the next address, 239.192.7.2.

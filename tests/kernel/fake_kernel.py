@@ -7,8 +7,7 @@ from collections.abc import Callable, Iterator
 
 from pyxdp_gossip._native import OwnershipLog, OwnerStates, SessionTable
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.event_records import EventKind, EventRecord
-from pyxdp_gossip.session import KernelView
+from pyxdp_gossip.event_records import EventKind, EventRecord, KernelView
 from tests.golden.world import CLIENTS, OWN_HOST, PORT, VIPS
 
 SLOTS = {4: 0, 6: 2}

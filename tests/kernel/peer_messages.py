@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from pyxdp_gossip.session import KernelView
+from pyxdp_gossip.event_records import KernelView
 from tests.golden.tunnel import CONTROL, COOKIES, QUERY, gue, outer
 from tests.golden.world import PEER
 from tests.kernel.dataplane_fixture import HostUnderTest

@@ -5,17 +5,16 @@ from ipaddress import ip_address
 
 import pytest
 
-from pyxdp_gossip.session import (
+from pyxdp_gossip.addresses import (
     Address,
     Endpoint,
-    Service,
-    Session,
     address_of,
     packed16,
     parse_client,
     parse_endpoint,
     unpacked16,
 )
+from pyxdp_gossip.session import Service, Session
 
 WEB = Service(ip_address("198.51.100.1"), 443, "tcp")
 

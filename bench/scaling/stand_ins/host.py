@@ -15,6 +15,7 @@ from bench.scaling.stand_ins import MEASURED, OWNER
 from bench.scaling.stand_ins.core import StandInCore
 from bench.scaling.stand_ins.sessions import UNUSED, Sessions
 from pyxdp_gossip import _native as native
+from pyxdp_gossip.addresses import packed16
 from pyxdp_gossip.agent.health.health import CHECK_INTERVAL_NS
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.event_records import EventKind, EventRecord
@@ -27,7 +28,6 @@ from pyxdp_gossip.gossip.wire.messages import HostReport
 from pyxdp_gossip.netlink.socket_buffers import SO_RCVBUFFORCE
 from pyxdp_gossip.popbox.names import POP_MTU, host_address
 from pyxdp_gossip.release import RELEASE
-from pyxdp_gossip.session import packed16
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
 Datagram = tuple[bytes, Endpoint]

@@ -15,10 +15,11 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.dataplane.maps.outcomes import OutcomeCounter
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.tcp_info import TcpInfo, tcp_info
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_S
 
 INTERVAL_NS: Final = 4 * NS_PER_S  # the minimum time between two samples

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from pyxdp_gossip import netlink, problems
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.agent.network.gossip_socket import GossipSocket
 from pyxdp_gossip.api.events import InterfaceChanged, InterfaceState
 from pyxdp_gossip.dataplane.checks import interface_hint
@@ -16,7 +17,6 @@ from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.drivers.quirks import LOSES_PROGRAM_ON_RESET
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.problems import Fault
-from pyxdp_gossip.session import Address
 
 
 class InterfaceMonitor:

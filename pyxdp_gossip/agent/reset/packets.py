@@ -15,6 +15,7 @@ from pyxdp_gossip._native import (
     tickle_clients,
     tickle_known_clients,
 )
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.descriptors.closing import Closing
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EventRecord
@@ -22,7 +23,7 @@ from pyxdp_gossip.forward.checksum import folded_sum
 from pyxdp_gossip.forward.forwarder import pack_services
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.netlink.vrf import bind_to_vrf
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Service
 
 ACK: Final = 0x10
 IPV4_BYTES: Final = 20

@@ -12,13 +12,14 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 
 from pyxdp_gossip._native import HEARTBEAT_LIMIT_NS, HOLD, RESET
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.reset.packets import ClientPackets, injected_segment, tcp_rows
 from pyxdp_gossip.agent.reset.scheduler import TickleScheduler
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EventRecord, each_record, reset_record, slot_in
 from pyxdp_gossip.gossip.events import MemberState, OwnerFound, ResetWanted
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Service
 
 
 class Resets:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from pyxdp_gossip import problems
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.announce.facts import CheckResult
 from pyxdp_gossip.announce.policy import Route, routes_at_exit
 from pyxdp_gossip.announce.stale_routes import record_table, withdraw_replaced
@@ -17,7 +18,7 @@ from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.netlink.table_routes import routes_of
 from pyxdp_gossip.problems import TRANSIENT_NS, Faults
-from pyxdp_gossip.session import Address, Service, Session
+from pyxdp_gossip.session import Service, Session
 
 if TYPE_CHECKING:
     from pyxdp_gossip.announce.announcer import Announcer

@@ -7,11 +7,11 @@ from collections.abc import Set
 from contextlib import suppress
 from typing import Final
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.cpu_budget import CpuBudget
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.routes import host_routes
 from pyxdp_gossip.netlink.table_routes import diverted_prefixes
-from pyxdp_gossip.session import Address
 
 READ_SHARE: Final = 1 / 50
 """Reads take at most this share of the agent's time.

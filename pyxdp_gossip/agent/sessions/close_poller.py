@@ -11,9 +11,16 @@ from typing import Final
 from pyxdp_gossip.agent.sessions.claims import close_record, slot_of
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.event_records import EVENT, each_record, needs_polling_in, session_in, slot_in
+from pyxdp_gossip.event_records import (
+    EVENT,
+    KernelView,
+    each_record,
+    needs_polling_in,
+    session_in,
+    slot_in,
+)
 from pyxdp_gossip.forward import query_frames
-from pyxdp_gossip.session import KernelView, Service
+from pyxdp_gossip.session import Service
 
 POLL_BATCH: Final = 64
 """The number of sessions in one batch. Each housekeeping run normally polls one batch.

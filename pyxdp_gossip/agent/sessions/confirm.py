@@ -11,9 +11,10 @@ from typing import Final
 
 from pyxdp_gossip.agent.network.peers import Peers
 from pyxdp_gossip.agent.network.probes import Probes
+from pyxdp_gossip.event_records import KernelView
 from pyxdp_gossip.gossip.events import SocketQueryAnswered, SocketQueryWanted
 from pyxdp_gossip.gossip.reset.socket_queries import TIMEOUT_NS, TRIES
-from pyxdp_gossip.session import KernelView, Service
+from pyxdp_gossip.session import Service
 
 # The number of queries sent at once. The limit leaves capacity for the gossip core's own queries.
 BATCH: Final = 256

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyxdp_gossip._native import EventRing
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.dataplane.settings import EVENTS_PER_READ
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EVENT, EventKind, unpack_records
@@ -28,7 +29,7 @@ from pyxdp_gossip.history import store
 from pyxdp_gossip.history.json_view import anomaly_dict
 from pyxdp_gossip.history.rehash import RehashDetector
 from pyxdp_gossip.log.adapter import ErrorThrottle
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_S
 
 # The most reads of the anomaly ring in one call of `write`. They are enough to empty a full ring.

@@ -11,6 +11,7 @@ from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from pyxdp_gossip._native import LINGER, SessionTable, client_keys, find_entries
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.agent.sessions.claims import Claims, slot_of
 from pyxdp_gossip.config.host import HOST_ID_MAX
 from pyxdp_gossip.errors import ConfigError
@@ -24,7 +25,7 @@ from pyxdp_gossip.event_records import (
 )
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import FlushNow, SocketEvents
-from pyxdp_gossip.session import UDP_SESSIONS_CACHED, Address, Service, Session
+from pyxdp_gossip.session import UDP_SESSIONS_CACHED, Service, Session
 
 # A listing releases the GIL after this many sessions, which take about a millisecond. Otherwise the
 # agent's thread would wait for Python's switch interval of 5 ms after each of its system calls.

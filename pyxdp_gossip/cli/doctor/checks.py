@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.bpf.privileges import thread_capabilities
 from pyxdp_gossip.capabilities.report import features
 from pyxdp_gossip.cli.doctor import host as doctor_host
@@ -25,7 +26,6 @@ from pyxdp_gossip.config.text_file import read_toml
 from pyxdp_gossip.dataplane.identity import with_identity
 from pyxdp_gossip.dataplane.uplink_choice import underlay_address, with_interface
 from pyxdp_gossip.errors import ConfigError, HostError
-from pyxdp_gossip.session import Address
 
 Check = Callable[[CheckContext], Iterable[Finding]]
 CHECKS: Final[tuple[Check, ...]] = (

@@ -10,10 +10,10 @@ import time
 from contextlib import suppress
 from typing import Final
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.agent.network.sockets import MTU_DISCOVER, PMTUDISC_PROBE, bind_local
 from pyxdp_gossip.forward.checksum import folded_sum
 from pyxdp_gossip.netlink.vrf import bind_to_vrf
-from pyxdp_gossip.session import Address
 
 REPLY_TIMEOUT_S: Final = 0.3
 SMALL_PROBE_BYTES: Final = 128

@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Final
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.agent.health.pop_checks import CLOCK_SKEW_MAX_MS
 from pyxdp_gossip.agent.network.gossip_socket import GossipSocket
 from pyxdp_gossip.api.status import (
@@ -30,7 +31,6 @@ from pyxdp_gossip.gossip.wire.codec import encode_message
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import Heartbeat, Hello, HostReport, HostState, Welcome
 from pyxdp_gossip.problems import NO_SERVICES, REFUSALS, Severity, kind_of
-from pyxdp_gossip.session import Address
 from pyxdp_gossip.units import NS_PER_MS
 
 TIMEOUT_S: Final = 2.0

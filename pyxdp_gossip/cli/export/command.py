@@ -11,6 +11,7 @@ from typing import Final
 
 import click
 
+from pyxdp_gossip.addresses import format_endpoint
 from pyxdp_gossip.cli import hardening
 from pyxdp_gossip.cli.options import config_option
 from pyxdp_gossip.config.config import Config
@@ -18,7 +19,6 @@ from pyxdp_gossip.config.salvage import LISTEN, PINS, SOCKET, salvage
 from pyxdp_gossip.control.client import TIMEOUT_S, read_status
 from pyxdp_gossip.errors import ConfigError, HostError, printable
 from pyxdp_gossip.release import VERSION
-from pyxdp_gossip.session import format_endpoint
 
 DEFAULT_LISTEN: Final = (ip_address("127.0.0.1"), 9469)
 STOP_SIGNALS: Final = frozenset((signal.SIGINT, signal.SIGTERM, signal.SIGHUP))

@@ -17,8 +17,8 @@ from prometheus_client import make_wsgi_app
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.cli.export.collector import SCRAPE_TIMEOUT_S, HostCollector
-from pyxdp_gossip.session import Address
 
 # The timeout for each read of a request. Prometheus sends its request in one piece.
 READ_TIMEOUT_S: Final = 5.0

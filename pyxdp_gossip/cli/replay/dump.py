@@ -9,6 +9,7 @@ from operator import itemgetter
 from typing import Any
 
 from pyxdp_gossip._native import LINGER, NO_TEMPLATE, UNOWNED, TemplateStruct
+from pyxdp_gossip.addresses import format_address, unpacked16
 from pyxdp_gossip.dataplane.live_tables import LiveTables
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.forward.explanation import FORMATS
@@ -16,7 +17,7 @@ from pyxdp_gossip.forward.forwarder import unpack_services
 from pyxdp_gossip.forward.hand_off import HandOffRules
 from pyxdp_gossip.forward.templates import HeaderTemplate
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies
-from pyxdp_gossip.session import Service, format_address, unpacked16
+from pyxdp_gossip.session import Service
 
 
 def state_of(live: LiveTables, sessions_max: int) -> dict[str, Any]:

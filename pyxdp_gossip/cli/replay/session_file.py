@@ -26,10 +26,11 @@ from pyxdp_gossip._native import (
     pack_key4,
     pack_key6,
 )
+from pyxdp_gossip.addresses import PORT_MAX
 from pyxdp_gossip.config.host import HOST_ID_MAX
 from pyxdp_gossip.config.text_file import parse_toml, read_text
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.session import PORT_MAX, Protocol, Service
+from pyxdp_gossip.session import Protocol, Service
 
 SESSIONS_MAX: Final = 1 << 21
 FILE_MAX: Final = 1 << 29

@@ -23,6 +23,7 @@ import time
 from dataclasses import dataclass
 
 from pyxdp_gossip._native import HOST_MAX, NO_TEMPLATE, OwnerStates
+from pyxdp_gossip.addresses import Address, unpacked16
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap
 from pyxdp_gossip.dataplane.adoption import rebuild
 from pyxdp_gossip.dataplane.adoption.hosts import AdoptedHost, active_hosts
@@ -30,7 +31,6 @@ from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.pins import MapPins
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
-from pyxdp_gossip.session import Address, unpacked16
 from pyxdp_gossip.units import NS_PER_MS
 
 

@@ -6,10 +6,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from pyxdp_gossip._native import HOST_MAX, NO_TEMPLATE, TEMPLATES, OwnerStates, PeerStruct
+from pyxdp_gossip.addresses import Address, unpacked16
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap
 from pyxdp_gossip.dataplane.maps.template_slots import TemplateSlots
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
-from pyxdp_gossip.session import Address, unpacked16
 
 
 @dataclass(frozen=True, slots=True)

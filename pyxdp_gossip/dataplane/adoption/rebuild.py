@@ -22,6 +22,7 @@ from pyxdp_gossip._native import (
     copy_sessions,
     sync_service_table,
 )
+from pyxdp_gossip.addresses import packed16
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, map_shape
 from pyxdp_gossip.dataplane.adoption.hosts import AdoptedHost, active_hosts
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
@@ -29,7 +30,6 @@ from pyxdp_gossip.dataplane.maps.pins import pinned_map
 from pyxdp_gossip.dataplane.maps.services import read_services
 from pyxdp_gossip.dataplane.maps.template_slots import TemplateSlots
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
-from pyxdp_gossip.session import packed16
 
 
 def copy_pinned(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedHost, ...]:

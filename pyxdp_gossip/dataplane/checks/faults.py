@@ -7,9 +7,10 @@ from collections.abc import Collection
 from shlex import quote
 
 from pyxdp_gossip import problems
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.errors import abbreviate_list, format_count
 from pyxdp_gossip.problems import Fault
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Service
 
 
 def interfaces_down(names: Collection[str]) -> Fault:

@@ -11,9 +11,10 @@ from typing import Final
 
 from pyxdp_gossip._native import EventStruct, increment
 from pyxdp_gossip._native.structs import codec_of, offset_of
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.event_records import each_record
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Service
 
 _ROW: Final = codec_of("xg_outcomes", "kept", "resets", "agent_resets", "handed_off", "taken")
 _KEY: Final = codec_of("xg_strayed_key", "address", "port_be", "slot", "family")

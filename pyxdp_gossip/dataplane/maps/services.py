@@ -18,10 +18,11 @@ from pyxdp_gossip._native import (
     sync_service_table,
 )
 from pyxdp_gossip._native.structs import offset_of
+from pyxdp_gossip.addresses import Address, unpacked16
 from pyxdp_gossip.config.service import SERVICES_MAX
 from pyxdp_gossip.forward.forwarder import pack_layouts, pack_services
 from pyxdp_gossip.forward.quic_lb import QuicLb
-from pyxdp_gossip.session import Address, Service, unpacked16
+from pyxdp_gossip.session import Service
 
 SERVICE_BYTES: Final = ServiceStruct.size
 ARRAY_BYTES: Final = SERVICE_TABLE_ENTRIES * SERVICE_BYTES

@@ -7,7 +7,7 @@ import re
 from typing import Final
 
 from pyxdp_gossip._native.structs import codec_of, offset_of
-from pyxdp_gossip.session import unpacked16
+from pyxdp_gossip.addresses import unpacked16
 
 CLIENTS_ENOUGH: Final = 16
 _RESULTS: Final = codec_of("xg_arrivals", "clients", "has_opening", "has_other")

@@ -5,12 +5,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from pyxdp_gossip.addresses import Address, packed16
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
 from pyxdp_gossip.dataplane.runtime.program_config import ProgramConfig
 from pyxdp_gossip.forward.templates import HeaderTemplate
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies, peer_struct
-from pyxdp_gossip.session import Address, packed16
 
 
 class PeerMaps:

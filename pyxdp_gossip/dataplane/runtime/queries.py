@@ -14,9 +14,9 @@ from pyxdp_gossip.dataplane.runtime.program_config import ProgramConfig
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.event_records import KernelView
 from pyxdp_gossip.forward.explanation import Explanation
 from pyxdp_gossip.forward.query_frames import ETHERTYPES
-from pyxdp_gossip.session import KernelView
 
 
 class Queries:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.gossip.membership.failure_detector import FailureDetector
 from pyxdp_gossip.gossip.membership.hello import HelloSender
 from pyxdp_gossip.gossip.replication.snapshot_server import SnapshotServer
@@ -26,7 +27,6 @@ from pyxdp_gossip.gossip.wire.messages import (
     Message,
     Welcome,
 )
-from pyxdp_gossip.session import Address
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
 # The lifetime of a `PendingJoin`. An incarnation that does not answer its challenge within this

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from pyxdp_gossip._native import LINGER
-from pyxdp_gossip.event_records import EventRecord
+from pyxdp_gossip.event_records import EventRecord, KernelView
 from pyxdp_gossip.gossip.reset.admission import Admission
 from pyxdp_gossip.gossip.reset.owner_check import CheckState, OwnerCheck, seq_after
 from pyxdp_gossip.gossip.reset.pending import PendingChecks
@@ -12,7 +12,6 @@ from pyxdp_gossip.gossip.reset.socket_queries import SocketQueries, SocketQuery
 from pyxdp_gossip.gossip.reset.verdicts import Verdicts
 from pyxdp_gossip.gossip.state.context import Context
 from pyxdp_gossip.gossip.state.member_table import MemberTable
-from pyxdp_gossip.session import KernelView
 from pyxdp_gossip.units import NS_PER_MS
 
 CONGESTED_DELAY_NS = 5 * NS_PER_MS  # About the time that it takes to read the replies of 200 hosts.

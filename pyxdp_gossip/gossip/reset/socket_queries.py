@@ -7,10 +7,9 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
-from pyxdp_gossip.event_records import EventRecord
+from pyxdp_gossip.event_records import EventRecord, KernelView
 from pyxdp_gossip.gossip.events import OutgoingEvent, SocketQueryWanted
 from pyxdp_gossip.gossip.state.member import Member
-from pyxdp_gossip.session import KernelView
 from pyxdp_gossip.units import NS_PER_MS
 
 # The time to wait for the reply to a query. It covers a round trip and the XDP programs of both

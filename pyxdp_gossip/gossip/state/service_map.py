@@ -11,10 +11,11 @@ from functools import cached_property, reduce
 from itertools import count, repeat
 from weakref import WeakValueDictionary
 
+from pyxdp_gossip.addresses import packed16
 from pyxdp_gossip.config.config import SERVICES_MAX
 from pyxdp_gossip.event_records import NO_SLOT
 from pyxdp_gossip.gossip.wire.messages import Services
-from pyxdp_gossip.session import Service, packed16
+from pyxdp_gossip.session import Service
 
 Entries = tuple[tuple[int, Service], ...]
 _UNKNOWN = array("H", [NO_SLOT]).tobytes()

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
+from pyxdp_gossip.addresses import format_endpoint
 from pyxdp_gossip.cli.assess.command import QUIC_IDLE_NS
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.popbox.processes import Process, python_command
-from pyxdp_gossip.session import format_endpoint
 from pyxdp_gossip.units import NS_PER_S
 from tests.box.host_state import has_assess_filter
 from tests.box.http3 import servers

@@ -12,9 +12,10 @@ import pytest
 from click.testing import CliRunner, Result
 from scapy.layers.inet import TCP
 
+from pyxdp_gossip.addresses import format_endpoint
 from pyxdp_gossip.cli.assess.capture import ResetCapture
 from pyxdp_gossip.cli.assess.command import assess_command
-from pyxdp_gossip.session import Service, format_endpoint
+from pyxdp_gossip.session import Service
 from tests.golden.world import CLIENTS, PORT, VIPS
 from tests.kernel.dataplane_fixture import DEVICE, OUTSIDE, Pair
 from tests.kernel.live_connection import Wire, connected, listen, segment

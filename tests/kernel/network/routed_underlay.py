@@ -12,9 +12,9 @@ import pytest
 from scapy.layers.l2 import Ether
 from scapy.packet import Raw
 
+from pyxdp_gossip.addresses import packed16
 from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.forward.cookie import tunnel_cookie
-from pyxdp_gossip.session import packed16
 from tests.golden.packets import ethernet, ip, signed, tcp
 from tests.golden.tunnel import HOP_MARK, flooded, tunnelled
 from tests.golden.world import CLIENTS, FLOOD_GROUP, OWN_ADDRESS, OWN_MAC, VIPS, State

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.announce import checker
 from pyxdp_gossip.announce.announcer import Announcer
 from pyxdp_gossip.announce.facts import Facts, ServiceFacts
@@ -26,7 +27,7 @@ from pyxdp_gossip.announce.routes import reconcile, withdraw_all
 from pyxdp_gossip.config.announce import AnnounceConfig, Target, parse_url
 from pyxdp_gossip.netlink.table_routes import routes_of
 from pyxdp_gossip.popbox.certificate import write_certificate
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Service
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.commands import run_command
 from tests.kernel.namespaces import Namespace

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from pyxdp_gossip.addresses import format_endpoint
 from pyxdp_gossip.netlink.dnat_target import DnatTargets
-from pyxdp_gossip.session import Service, format_endpoint
+from pyxdp_gossip.session import Service
 from tests.kernel.namespaces import Namespace
 
 WEB, SIX = Service.tcp("198.51.100.1:80"), Service.tcp("[2001:db8::1]:80")

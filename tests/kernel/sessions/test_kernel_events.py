@@ -27,10 +27,10 @@ from pyxdp_gossip.agent.sessions.sessions import SessionSources
 from pyxdp_gossip.agent.sessions.udp import UdpSessions
 from pyxdp_gossip.bpf.libbpf import possible_cpus
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.event_records import OPEN_KINDS, EventKind
+from pyxdp_gossip.event_records import OPEN_KINDS, EventKind, KernelView
 from pyxdp_gossip.forward.stats import NAMES
 from pyxdp_gossip.gossip.events import IncomingEvent, Misdirected, Misses, SocketEvents
-from pyxdp_gossip.session import KernelView, Service
+from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_S
 from tests.golden.world import CLIENTS, OWN_HOST, PEER, PORT, VIPS
 from tests.kernel.cases import IPV4_SUFFICES, IPV6_SUFFICES

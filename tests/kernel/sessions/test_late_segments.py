@@ -8,7 +8,7 @@ import struct
 import pytest
 from scapy.layers.l2 import Ether
 
-from pyxdp_gossip.session import KernelView
+from pyxdp_gossip.event_records import KernelView
 from tests.golden.tunnel import flooded, tunnelled
 from tests.golden.world import CLIENTS, PEER
 from tests.kernel.dataplane_fixture import TCP_SLOTS, host_under_test

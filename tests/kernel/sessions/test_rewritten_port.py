@@ -12,7 +12,7 @@ import pytest
 
 from pyxdp_gossip._native import LINGER
 from pyxdp_gossip.agent.sessions.nat import NatEvidence, NatSessions
-from pyxdp_gossip.session import KernelView
+from pyxdp_gossip.event_records import KernelView
 from tests.golden.quic import INITIAL, V1, long
 from tests.golden.tunnel import flooded, tunnelled
 from tests.golden.world import CLIENTS, OWN_HOST, PORT, VIPS

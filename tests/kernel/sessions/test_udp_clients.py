@@ -13,7 +13,8 @@ import pytest
 
 from pyxdp_gossip._native import SERVICE_SLOTS
 from pyxdp_gossip.dataplane.maps import udp_maps
-from pyxdp_gossip.session import KernelView, Sessions
+from pyxdp_gossip.event_records import KernelView
+from pyxdp_gossip.session import Sessions
 from tests.golden.quic import HANDSHAKE, INITIAL, RETRY, V1, V2, ZERO_RTT, long
 from tests.golden.tunnel import FLOOD_MARK, tunnelled
 from tests.golden.world import CLIENTS, PEER, PORT, SERVICES, State

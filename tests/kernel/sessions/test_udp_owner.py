@@ -10,7 +10,8 @@ from typing import Any, Final
 import pytest
 
 from pyxdp_gossip._native import RESET_ON_RETRANSMIT
-from pyxdp_gossip.session import KernelView, Service
+from pyxdp_gossip.event_records import KernelView
+from pyxdp_gossip.session import Service
 from tests.golden.packets import encapsulated
 from tests.golden.quic import HANDSHAKE, INITIAL, V1, V2, ZERO_RTT, long
 from tests.golden.tunnel import (

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 import pytest
 from scapy.layers.inet import TCP
 
-from pyxdp_gossip.session import KernelView
+from pyxdp_gossip.event_records import KernelView
 from tests.golden.packets import encapsulated, ethernet, ip, udp
 from tests.golden.tunnel import FLOOD_MARK, RELAY_MARK, flooded, reflooded, tunnelled
 from tests.golden.world import (

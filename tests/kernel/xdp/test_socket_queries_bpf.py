@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from pyxdp_gossip.session import KernelView
+from pyxdp_gossip.event_records import KernelView
 from tests.golden.tunnel import flooded
 from tests.kernel import dataplane_fixture
 from tests.kernel.dataplane_fixture import HostUnderTest

@@ -15,9 +15,10 @@ from scapy.layers.l2 import Ether
 from scapy.utils import PcapNgWriter, PcapWriter
 
 from pyxdp_gossip import cli
+from pyxdp_gossip.addresses import format_endpoint
 from pyxdp_gossip.cli.replay.session_file import KnownSession
 from pyxdp_gossip.cli.replay.state_file import PopState, state_of_dict
-from pyxdp_gossip.session import Session, format_endpoint
+from pyxdp_gossip.session import Session
 from tests.golden.packets import ethernet, ip, plain_rows, tcp
 from tests.golden.world import (
     ACTIVE,

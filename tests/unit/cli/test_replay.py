@@ -20,6 +20,7 @@ from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Ether
 from scapy.utils import RawPcapReader
 
+from pyxdp_gossip.addresses import packed16
 from pyxdp_gossip.cli.replay.pcap import Capture, Captured
 from pyxdp_gossip.cli.replay.replay import FrameOutcome, Replay, replay
 from pyxdp_gossip.cli.replay.state_file import state_of_config
@@ -30,7 +31,6 @@ from pyxdp_gossip.forward.cookie import tunnel_cookie
 from pyxdp_gossip.forward.quic_lb import QuicLb
 from pyxdp_gossip.forward.stats import SENTENCES, VERDICTS
 from pyxdp_gossip.forward.templates import HeaderTemplate
-from pyxdp_gossip.session import packed16
 from tests.examples import examples
 from tests.golden.packets import OVERHEAD, Golden, encapsulated, ethernet, ip, tcp, udp
 from tests.golden.tunnel import decapsulated, tunnel_rows, tunnelled

@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from pyxdp_gossip._native import RESET
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.config.timing import Timing
-from pyxdp_gossip.event_records import EventKind, EventRecord, unpack_records
+from pyxdp_gossip.event_records import EventKind, EventRecord, KernelView, unpack_records
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import (
     MemberChanged,
@@ -27,7 +27,7 @@ from pyxdp_gossip.gossip.events import (
 )
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.header import DatagramType
-from pyxdp_gossip.session import KernelView, Service
+from pyxdp_gossip.session import Service
 from pyxdp_gossip.sim.agents import VirtualAgents
 from pyxdp_gossip.sim.core import SimulatedCore
 from pyxdp_gossip.sim.host import (

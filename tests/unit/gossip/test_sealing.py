@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pyxdp_gossip.addresses import packed16
 from pyxdp_gossip.config.host import HOST_ID_MAX
 from pyxdp_gossip.config.key_file import INSECURE_SECRET, Key
 from pyxdp_gossip.errors import PeerError
@@ -25,7 +26,6 @@ from pyxdp_gossip.gossip.sealing import (
     hkdf_sha256,
 )
 from pyxdp_gossip.gossip.wire.header import HEADER, DatagramType, Header
-from pyxdp_gossip.session import packed16
 
 ONE, TWO = Key(1, bytes(range(32))), Key(2, bytes(range(32, 64)))
 LOG = DatagramType.LOG

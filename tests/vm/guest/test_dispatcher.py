@@ -18,6 +18,7 @@ from typing import Any, Final
 import pytest
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.bpf import dispatcher, links, mounts
 from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.bpf.libxdp import lib
@@ -25,7 +26,6 @@ from pyxdp_gossip.cli.doctor.checks import build_context
 from pyxdp_gossip.cli.doctor.network import program
 from pyxdp_gossip.dataplane.detach import detach_all
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.session import Address
 from tests.golden.world import CLIENTS
 from tests.kernel.dataplane_fixture import DEVICE, host_under_test, successor
 from tests.kernel.namespaces import Namespace

@@ -10,12 +10,13 @@ from unittest.mock import Mock
 import pytest
 
 from pyxdp_gossip._native import LINGER, UNOWNED, OwnerStates, SessionTable, client_keys
+from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.agent.sessions import confirm
 from pyxdp_gossip.agent.sessions.confirm import BATCH, OwnerConfirmer, Query, Replies
 from pyxdp_gossip.agent.sessions.lookup import SessionLookup
-from pyxdp_gossip.event_records import EventRecord, session_key
+from pyxdp_gossip.event_records import EventRecord, KernelView, session_key
 from pyxdp_gossip.gossip.reset.socket_queries import TRIES
-from pyxdp_gossip.session import Address, KernelView, Service
+from pyxdp_gossip.session import Service
 
 OWN, PEER, DEAD, SILENT = 1, 2, 3, 4
 VIPS = {4: "198.51.100.1", 6: "2001:db8:100::1"}

@@ -7,7 +7,7 @@ import itertools
 
 import pytest
 
-from pyxdp_gossip.event_records import EventKind
+from pyxdp_gossip.event_records import EventKind, KernelView
 from pyxdp_gossip.gossip.events import (
     DetourChanged,
     MemberState,
@@ -19,7 +19,6 @@ from pyxdp_gossip.gossip.events import (
     ServicesChanged,
 )
 from pyxdp_gossip.gossip.wire.messages import IndirectProbe
-from pyxdp_gossip.session import KernelView
 from tests.unit.gossip.reset.settled_pop import miss, settled
 from tests.unit.gossip.scripted_pop import HTTPS, VXLAN, ScriptedPop, event
 

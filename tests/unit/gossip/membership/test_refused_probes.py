@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import pytest
 
+from pyxdp_gossip.event_records import KernelView
 from pyxdp_gossip.gossip.events import (
     MemberState,
     PathProbesWanted,
@@ -13,7 +14,6 @@ from pyxdp_gossip.gossip.events import (
     ResetWanted,
     SocketQueryWanted,
 )
-from pyxdp_gossip.session import KernelView
 from tests.unit.gossip.reset.settled_pop import miss, settled
 from tests.unit.gossip.scripted_pop import ScriptedHost, ScriptedPop
 

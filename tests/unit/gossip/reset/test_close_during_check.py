@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyxdp_gossip.event_records import EventKind
+from pyxdp_gossip.event_records import EventKind, KernelView
 from pyxdp_gossip.gossip.events import (
     Misses,
     ResetWanted,
@@ -13,7 +13,6 @@ from pyxdp_gossip.gossip.events import (
     SocketQueryAnswered,
     SocketQueryWanted,
 )
-from pyxdp_gossip.session import KernelView
 from pyxdp_gossip.units import NS_PER_MS
 from tests.unit.gossip.reset.settled_pop import settled
 from tests.unit.gossip.scripted_pop import ScriptedHost, ScriptedPop, event

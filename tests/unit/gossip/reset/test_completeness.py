@@ -7,10 +7,9 @@ from functools import partial
 
 import pytest
 
-from pyxdp_gossip.event_records import EventKind
+from pyxdp_gossip.event_records import EventKind, KernelView
 from pyxdp_gossip.gossip.events import Misses, TablesComplete
 from pyxdp_gossip.gossip.wire.header import DatagramType, decode_header
-from pyxdp_gossip.session import KernelView
 from tests.unit.gossip.reset.settled_pop import miss, settled
 from tests.unit.gossip.scripted_pop import ScriptedHost, ScriptedPop, event
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from pyxdp_gossip.event_records import EventKind, EventRecord
+from pyxdp_gossip.event_records import EventKind, EventRecord, KernelView
 from pyxdp_gossip.gossip.events import (
     MemberState,
     Misses,
@@ -18,7 +18,6 @@ from pyxdp_gossip.gossip.events import (
     SocketQueryWanted,
 )
 from pyxdp_gossip.gossip.reset import admission
-from pyxdp_gossip.session import KernelView
 from tests.unit.gossip.scripted_pop import HTTP, ScriptedHost, ScriptedPop, event
 
 CLIENT = 5

@@ -8,10 +8,9 @@ from itertools import count
 
 import pytest
 
-from pyxdp_gossip.event_records import EventKind, EventRecord
+from pyxdp_gossip.event_records import EventKind, EventRecord, KernelView
 from pyxdp_gossip.gossip.events import Misses, ResetWanted, SocketQueryAnswered, SocketQueryWanted
 from pyxdp_gossip.gossip.reset.pending import PendingChecks
-from pyxdp_gossip.session import KernelView
 from pyxdp_gossip.sim.host import client_of
 from tests.unit.gossip.reset.settled_pop import settled
 from tests.unit.gossip.scripted_pop import event

@@ -6,9 +6,8 @@ from __future__ import annotations
 import pytest
 
 from pyxdp_gossip._native import UNOWNED
-from pyxdp_gossip.event_records import EventKind, ResetCause
+from pyxdp_gossip.event_records import EventKind, KernelView, ResetCause
 from pyxdp_gossip.gossip.events import Misses, ResetWanted
-from pyxdp_gossip.session import KernelView
 from tests.unit.gossip.scripted_pop import ScriptedHost, ScriptedPop, event
 
 CLIENT = 5

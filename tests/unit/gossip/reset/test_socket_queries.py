@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyxdp_gossip.event_records import EventKind
+from pyxdp_gossip.event_records import EventKind, KernelView
 from pyxdp_gossip.gossip.events import (
     Leave,
     Misdirected,
@@ -16,7 +16,6 @@ from pyxdp_gossip.gossip.events import (
 )
 from pyxdp_gossip.gossip.reset import admission
 from pyxdp_gossip.gossip.reset.admission import DATA_QUERIES_BURST
-from pyxdp_gossip.session import KernelView
 from tests.unit.gossip.reset.settled_pop import miss, settled
 from tests.unit.gossip.scripted_pop import ScriptedHost, ScriptedPop, event
 
