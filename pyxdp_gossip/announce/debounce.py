@@ -27,7 +27,7 @@ from dataclasses import replace
 from typing import Final
 
 from pyxdp_gossip.announce.facts import Facts, ServiceFacts
-from pyxdp_gossip.announce.policy import Decision, Route
+from pyxdp_gossip.announce.policy import Decision, Marker, Route
 
 LOST_AFTER_NS: Final = 5_000_000_000
 """This outlasts the reload of a firewall or a network manager, and each peer's next poll."""
@@ -88,7 +88,7 @@ class Debouncer:
     ) -> Iterator[tuple[Hashable, int | None, bool]]:
         """Yields each fault, its service's slot, and whether it needs no time to count."""
         if facts.missing:
-            yield HOST_LACKS, None, not before.ready_file
+            yield HOST_LACKS, None, before.ready_file is not Marker.PRESENT
         for service in facts.services:
             is_withdrawn = before.routes.get(service.vip, Route()).metric is None
             if service.lacks_vip:

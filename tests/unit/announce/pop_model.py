@@ -80,13 +80,17 @@ def changed(pop, number, **changes):
     return [host._replace(**changes) if n == number else host for n, host in enumerate(pop)]
 
 
+def is_present(marker, was_present):
+    return was_present if marker is policy.Marker.UNCHANGED else marker is policy.Marker.PRESENT
+
+
 def step(pop, decide=policy.decide):
     """Lets all running agents decide at once, on the reports from before this step."""
 
     def apply(host):
         made = decide(host.facts, peers_of(pop, host), host.decision)
-        has_file = host.has_file if made.ready_file is None else made.ready_file
-        has_label = host.has_label if made.label is None else made.label
+        has_file = is_present(made.ready_file, host.has_file)
+        has_label = is_present(made.label, host.has_label)
         report = made.report if made.report and host.is_heard else host.report
         return host._replace(decision=made, has_file=has_file, has_label=has_label, report=report)
 

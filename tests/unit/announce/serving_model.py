@@ -10,7 +10,7 @@ from unittest.mock import Mock
 from pyxdp_gossip import cpu_budget, netlink
 from pyxdp_gossip.agent.serving import diversions, servers, serving
 from pyxdp_gossip.announce.facts import Peer
-from pyxdp_gossip.announce.policy import Route
+from pyxdp_gossip.announce.policy import Marker, Route
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.netlink.dnat_match import DnatMatch
 from pyxdp_gossip.netlink.nat_rules import DnatScope
@@ -59,8 +59,8 @@ class Host(serving.Serving):
             self.checked = routed
             self.addresses.check([VIP], self.pop.now)
         self.update(self.pop.now)
-        if self.decision.ready_file is not None:
-            self.has_file = self.decision.ready_file
+        if self.decision.ready_file is not Marker.UNCHANGED:
+            self.has_file = self.decision.ready_file is Marker.PRESENT
 
 
 class Pop:

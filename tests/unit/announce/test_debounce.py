@@ -11,14 +11,14 @@ from pyxdp_gossip import cpu_budget
 from pyxdp_gossip.agent.serving import servers
 from pyxdp_gossip.announce.debounce import LOST_AFTER_NS, Debouncer
 from pyxdp_gossip.announce.facts import Facts, ServiceFacts
-from pyxdp_gossip.announce.policy import READY, Decision, Route
+from pyxdp_gossip.announce.policy import READY, Decision, Marker, Route
 from pyxdp_gossip.netlink.nat_rules import DnatScope
 from pyxdp_gossip.session import Service
 from tests.server_probe import ServerProbe
 from tests.unit.announce.pop_model import DOWN, SERVES, UP, VIPS, State, facts_of
 
 HEALTHY = facts_of(1, State((SERVES,)))
-ANNOUNCED = Decision({VIPS[0]: Route(READY)}, "", ready_file=True)
+ANNOUNCED = Decision({VIPS[0]: Route(READY)}, "", ready_file=Marker.PRESENT)
 
 
 def with_service(**changes):

@@ -102,7 +102,7 @@ class FakeAgent:
     @property
     def label(self) -> bool | None:
         facts = Facts(1, is_synced=self.is_ready, is_draining=self.is_draining)
-        return decide(facts, [], Decision()).label
+        return decide(facts, [], Decision()).label.value
 
     def reload(self) -> dict[str, Any]:
         self.vips = [str(service.vip) for service in Config.load(self._config).services]
