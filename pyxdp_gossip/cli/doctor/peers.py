@@ -77,54 +77,76 @@ def others(context: CheckContext) -> Iterator[Finding]:
         if not link.up:
             return
         if agent_runs(config.dataplane.pins):
-            text = f"this host's agent is running, but does not answer at {config.control_socket}"
-            yield Finding("others", "problem", text, "restart the agent")
+            yield _silent_agent(config)
             return
         try:
             replies = _query_peers(config, own, context.members.addresses)
         except HostError as error:
-            text, _, remedy = str(error).partition("; ")
-            yield Finding("others", "problem", text, remedy)
+            yield _failed_query(error)
             return
     else:
         replies = _replies_from_status(status)
-        # Some problems of this host, such as packets that do not arrive, are seen only by peers.
-        for problem in status["pop_problems"]:
-            if problem in status["problems"] or problem["host"] == config.host.id:
-                kind = kind_of(problem["code"])
-                state: State = "problem" if kind and kind.severity is Severity.ERROR else "warning"
-                if kind is not NO_SERVICES or config.services:  # Otherwise `services` reports it.
-                    yield Finding("agent says", state, problem["text"], problem["remedy"])
-    for address, reason in replies.refused.items():
-        yield Finding.of("others", "problem", REFUSALS[reason].describe(address=address))
+        yield from _agent_problems(config, status)
+    yield from _refusals(replies)
     for host, reply in sorted(replies.hosts.items()):
         yield _evaluate_peer(config, host, reply, link.vrf, link.mtu, own)
     replied = {reply.address for reply in replies.hosts.values()} | set(replies.refused)
-    silent = [
-        str(address)
-        for address in context.members.addresses
-        if str(address) not in replied and address != own
-    ]
-    port = config.gossip.port
-    # Beside a group, the members only help to find the others, and may have been retired.
-    if silent and not config.gossip.group:
-        remedy = (
-            "check that the agent runs there with the same key file, and that no firewall blocks "
-            f"UDP port {port}"
-        )
-        yield Finding("others", "warning", f"{', '.join(silent)} did not answer", remedy)
+    if silent := _silent_members(config, context.members.addresses, {*replied, str(own)}):
+        yield silent
     elif not replied:
-        text = "no other host answered"
-        if config.gossip.expect == 1:
-            yield Finding("others", "ok", f"{text}, which matches [gossip] expect = 1")
-        else:
-            remedy = f"if other agents are running, check that no firewall blocks UDP port {port}"
-            if config.gossip.group:
-                remedy += (
-                    f", and that the network forwards multicast ({config.gossip.group}) or "
-                    "[gossip] members lists one of them"
-                )
-            yield Finding("others", "warning", text, remedy)
+        yield _no_reply(config)
+
+
+def _silent_agent(config: Config) -> Finding:
+    text = f"this host's agent is running, but does not answer at {config.control_socket}"
+    return Finding("others", "problem", text, "restart the agent")
+
+
+def _failed_query(error: HostError) -> Finding:
+    text, _, remedy = str(error).partition("; ")
+    return Finding("others", "problem", text, remedy)
+
+
+def _agent_problems(config: Config, status: Status) -> Iterator[Finding]:
+    """Yields this host's problems. Only peers see some, such as packets that do not arrive."""
+    for problem in status["pop_problems"]:
+        if problem in status["problems"] or problem["host"] == config.host.id:
+            kind = kind_of(problem["code"])
+            state: State = "problem" if kind and kind.severity is Severity.ERROR else "warning"
+            if kind is not NO_SERVICES or config.services:  # Otherwise `services` reports it.
+                yield Finding("agent says", state, problem["text"], problem["remedy"])
+
+
+def _refusals(replies: PeerReplies) -> Iterator[Finding]:
+    for address, reason in replies.refused.items():
+        yield Finding.of("others", "problem", REFUSALS[reason].describe(address=address))
+
+
+def _silent_members(
+    config: Config, members: tuple[Address, ...], alive: set[str]
+) -> Finding | None:
+    silent = [address for address in map(str, members) if address not in alive]
+    # Beside a group, the members only help to find the others, and may have been retired.
+    if not silent or config.gossip.group:
+        return None
+    remedy = (
+        "check that the agent runs there with the same key file, and that no firewall blocks "
+        f"UDP port {config.gossip.port}"
+    )
+    return Finding("others", "warning", f"{', '.join(silent)} did not answer", remedy)
+
+
+def _no_reply(config: Config) -> Finding:
+    gossip, text = config.gossip, "no other host answered"
+    if gossip.expect == 1:
+        return Finding("others", "ok", f"{text}, which matches [gossip] expect = 1")
+    remedy = f"if other agents are running, check that no firewall blocks UDP port {gossip.port}"
+    if gossip.group:
+        remedy += (
+            f", and that the network forwards multicast ({gossip.group}) or "
+            "[gossip] members lists one of them"
+        )
+    return Finding("others", "warning", text, remedy)
 
 
 def _replies_from_status(status: Status) -> PeerReplies:
