@@ -112,33 +112,39 @@ static __always_inline enum xg_verdict predict_segment(struct xdp_md *ctx, const
 	enum xg_decision decision;
 	enum xg_verdict verdict;
 
-	if (!tcp)
+	if (!tcp) /* Any other packet needs the full parser, or has rules of its own. */
 		return XG_NO_VERDICT;
 	service = service_of_segment(&packet);
-	if (!service)
+	if (!service) /* The segment belongs to the host's other traffic. */
 		return XG_COUNT_passed_no_service;
 	slot = find_flow(&packet, service->slot, &found);
 	cfg = the_config();
-	if (!cfg)
+	if (!cfg) /* The lookup cannot fail, but the verifier requires the check. */
 		return XG_NO_VERDICT;
 	decision = xg_decide(&packet, found.meta, cfg->host);
+	/* The table may be stale, so only the mark of an open socket replaces the socket lookup. */
 	if (decision == XG_DECIDE_OWN)
 		return is_marked_open(&packet, slot, found.hash, decision) ? XG_COUNT_passed_own :
 									     XG_NO_VERDICT;
 	line = retransmit_line_of(found.hash);
 	prefetch(line);
-	if (!has_noted_other_arrival() || has_recent_hand_offs())
+	if (!has_noted_other_arrival() || /* watch_arrival() must note the router's traffic. */
+	    has_recent_hand_offs()) /* The segment may confirm a hand-off, or must follow one. */
 		return XG_NO_VERDICT;
+	/* A new local connection has its mark before the agent has entered it into the table. */
 	if (decision == XG_DECIDE_MISS && is_marked_open(&packet, slot, found.hash, decision))
 		return XG_COUNT_passed_known;
-	if (!is_reachable_elsewhere(decision, &found) || is_maybe_local_in(slot, found.hash) ||
-	    (service->flags & XG_SERVICE_OBSERVE) || has_generic_devices() ||
-	    is_for_other_mac(ctx, cfg))
+	if (!is_reachable_elsewhere(decision, &found) || /* It needs a socket lookup or a flood. */
+	    is_maybe_local_in(slot, found.hash) || /* A local socket would override the table. */
+	    (service->flags & XG_SERVICE_OBSERVE) || /* The stray is only counted, and passed. */
+	    has_generic_devices() || /* GRO may have merged it, and then only tc can send it. */
+	    is_for_other_mac(ctx, cfg)) /* It is addressed to a peer, which has its own copy. */
 		return XG_NO_VERDICT;
+	/* A retransmission takes another path, and may start a check of its owner. */
 	if (record_segment(line, tcp, &packet, found.hash).entry)
 		return XG_NO_VERDICT;
 	verdict = send_predicted(ctx, cfg, &packet, found.template_index);
-	if (verdict != XG_NO_VERDICT)
+	if (verdict != XG_NO_VERDICT) /* Otherwise forward() counts the stray. */
 		count_stray(service);
 	return verdict;
 }
