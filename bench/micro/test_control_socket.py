@@ -37,7 +37,8 @@ def test_stats(paired: Timed, settings: Callable[[], dict[str, Any]]) -> None:
         box.start_agents(settings=settings())
         remote = xg.RemoteNode(box.agent(1).config)
         what = f"RemoteNode.stats(), {len(remote.stats().services):,} services"
-        reply = remote._request("stats", list_id=remote._request("stats", list_id="")["list_id"])
+        request = remote._client.request
+        reply = request("stats", list_id=request("stats", list_id="")["list_id"])
         paired(what, remote.stats, "its reply as JSON", lambda: json.loads(json.dumps(reply)))
 
 

@@ -57,7 +57,7 @@ def test_timeout_does_not_end_a_quiet_stream_of_events(tmp_path, monkeypatch):
     agent, runner = SimpleNamespace(config=config), SimpleNamespace(event_log=log)
     with xg.RemoteNode(path) as node, ControlServer(agent, runner, log=None):
         events = node.events()
-        node._timeout_s = 0.001  # The first reply could not have met this limit.
+        node._client.timeout_s = 0.001  # The first reply could not have met this limit.
         for _ in range(2):
             time.sleep(2 * event_feed.BATCH_S)
             log.put(xg.Synced(partial=False))
