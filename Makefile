@@ -251,7 +251,7 @@ SEEDS ?= 1000
 FIRST ?= 0
 ## Simulate the gossip protocol with random faults, once for each of SEEDS seeds.
 sim: setup
-	$(BIN)/pyxdp-gossip sim --seconds 6 --seed $(FIRST) --seeds $(SEEDS) --jobs $$(nproc)
+	$(BIN)/python -m tools.sim --seconds 6 --seed $(FIRST) --seeds $(SEEDS) --jobs $$(nproc)
 
 # ONLY=words selects the situations whose names contain one of the comma-separated words.
 ONLY ?=

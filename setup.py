@@ -91,7 +91,7 @@ class BuildBpf(Command):
 
     def run(self) -> None:
         require_packages()
-        build_bpf(ROOT / "pyxdp_gossip" / "bpf")
+        build_bpf(ROOT / "pyxdp_gossip" / "linux" / "bpf")
 
 
 class BuildAll(build_ext):
@@ -101,10 +101,10 @@ class BuildAll(build_ext):
         self.run_command("build_bpf")
         write_struct_fields()
         if not self.inplace and not self.editable_mode:
-            built = Path(self.build_lib) / "pyxdp_gossip" / "bpf"
+            built = Path(self.build_lib) / "pyxdp_gossip" / "linux" / "bpf"
             built.mkdir(parents=True, exist_ok=True)
             for source in BPF_SOURCES:
-                shutil.copy(ROOT / "pyxdp_gossip" / "bpf" / f"{source.stem}.o", built)
+                shutil.copy(ROOT / "pyxdp_gossip" / "linux" / "bpf" / f"{source.stem}.o", built)
         super().run()
 
     def build_extensions(self) -> None:

@@ -14,7 +14,7 @@ from typing import Final
 
 import pytest
 
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.linux.bpf import libbpf
 from tests import c_programs
 from tools import conda_forge
 from tools.paths import ROOT

@@ -7,10 +7,10 @@ import socket
 import time
 from typing import Final
 
-from pyxdp_gossip.netlink.conntrack import FAMILY, NETLINK_NETFILTER
-from pyxdp_gossip.netlink.messages import build_request, text
-from pyxdp_gossip.netlink.nat_rules import TABLE_NAME
-from pyxdp_gossip.netlink.socket import NLM_F_ACK, NetlinkSocket
+from pyxdp_gossip.linux.netlink.conntrack import FAMILY, NETLINK_NETFILTER
+from pyxdp_gossip.linux.netlink.messages import build_request, text
+from pyxdp_gossip.linux.netlink.nat_rules import TABLE_NAME
+from pyxdp_gossip.linux.netlink.socket import NLM_F_ACK, NetlinkSocket
 
 RELAY: Final = """
 import resource, signal, socket, sys

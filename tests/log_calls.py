@@ -32,7 +32,7 @@ def events(package: Path = PACKAGE) -> dict[str, list[str]]:
                 place = f"{path.name}:{node.lineno}: no constant"
                 name = str(event.value) if isinstance(event, ast.Constant) else place
                 found.setdefault(name, {}).update(dict.fromkeys(fields_of(node)))
-            # The checks in dataplane/checks/host_settings.py declare their events and fields.
+            # The checks in agent/dataplane/checks/host_settings.py declare their events and fields.
             elif isinstance(node, ast.Call) and ast.unparse(node.func) == "Check":
                 name, *fields = map(ast.literal_eval, node.args[2:])
                 found.setdefault(name, {}).update(dict.fromkeys(sum(fields, ("interface",))))

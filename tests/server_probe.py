@@ -6,7 +6,7 @@ from contextlib import suppress
 from itertools import count
 from types import SimpleNamespace
 
-from pyxdp_gossip.agent.serving.servers import Servers
+from pyxdp_gossip.agent.proxy_state.listeners import Servers
 from pyxdp_gossip.units import NS_PER_S
 
 

@@ -8,7 +8,7 @@ import re
 import signal
 from typing import Final
 
-from pyxdp_gossip.descriptors.limit import raise_file_limit
+from pyxdp_gossip.linux.descriptors.limit import raise_file_limit
 from tools.paths import ROOT
 
 KEPT: Final = re.compile(

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from html import escape
 from typing import Final
 
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.api.client import send_request
 from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.commands import in_namespace

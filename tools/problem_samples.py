@@ -7,9 +7,9 @@ import errno
 import os
 from typing import Final
 
-from pyxdp_gossip.bpf.kfuncs import Obstacle
-from pyxdp_gossip.drivers.zero_copy_faults import USE_COPY_MODE
 from pyxdp_gossip.gossip.events import UnreachableReason
+from pyxdp_gossip.linux.bpf.kfuncs import Obstacle
+from pyxdp_gossip.linux.drivers.zero_copy_faults import USE_COPY_MODE
 
 VIP: Final = "198.51.100.1"
 TCP_SERVICE: Final = f"tcp {VIP}:443"

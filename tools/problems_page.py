@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Generates the table of problem codes in docs/reference.md.
 
-Its source is pyxdp_gossip/problems.py. `make docs` runs this module.
+Its source is pyxdp_gossip/agent/problems.py. `make docs` runs this module.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from pyxdp_gossip.problems import KINDS
+from pyxdp_gossip.agent.problems import KINDS
 from tools.paths import ROOT
 from tools.problem_samples import BY_CODE, COMMON
 

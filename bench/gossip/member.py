@@ -19,11 +19,11 @@ from typing import Any, Final
 
 from bench.gossip.memory import own_parts
 from pyxdp_gossip.agent.agent import Agent
+from pyxdp_gossip.agent.log.handler import Log
 from pyxdp_gossip.agent.thread import AgentThread
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.event_records import EventKind, EventRecord
 from pyxdp_gossip.gossip.events import SocketEvents
-from pyxdp_gossip.log.handler import Log
 
 PORTS: Final = 50_000
 FIRST_PORT: Final = 1024

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from bench.gossip.opener import Opener, first_client
 from pyxdp_gossip._native import OwnerStates, SessionTable
-from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap
 from pyxdp_gossip.popbox import Box, leftovers
 from pyxdp_gossip.popbox.agents import Settings
 from pyxdp_gossip.popbox.cgroups import processes

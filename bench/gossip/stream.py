@@ -24,7 +24,7 @@ from pyxdp_gossip.gossip import GossipCore, LocalHost
 from pyxdp_gossip.gossip.events import FlushNow, SocketEvents, Synced
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.header import HEADER, DatagramType
-from pyxdp_gossip.netlink.socket_buffers import set_buffers
+from pyxdp_gossip.linux.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.namespaces import call_inside
 

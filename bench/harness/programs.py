@@ -14,9 +14,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from pyxdp_gossip.bpf.failures import checked
-from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
-from pyxdp_gossip.bpf.libxdp import lib
+from pyxdp_gossip.linux.bpf.failures import checked
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap, BpfObject
+from pyxdp_gossip.linux.bpf.libxdp import lib
 
 HERE: Final = Path(__file__).resolve().parents[1]
 CSRC: Final = HERE.parent / "csrc"

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, Self
 
-from pyxdp_gossip.bpf import mounts
+from pyxdp_gossip.linux.bpf import mounts
 from pyxdp_gossip.popbox import cgroups
 from pyxdp_gossip.popbox.commands import in_namespace, run
 from pyxdp_gossip.popbox.namespaces import NETNS_ROOT, Result, call_inside, create_namespaces

@@ -9,9 +9,9 @@ import struct
 from typing import Any, Final
 
 from bench.harness import programs
-from pyxdp_gossip.bpf.libbpf import BpfMap, run_program
-from pyxdp_gossip.bpf.links import PinnedLink
 from pyxdp_gossip.event_records import EventKind
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap, run_program
+from pyxdp_gossip.linux.bpf.links import PinnedLink
 from pyxdp_gossip.popbox import commands, leftovers
 
 FEED: Final = struct.Struct("=4I")  # struct feed of bpf/socket_events.bpf.c

@@ -24,9 +24,9 @@ from typing import Final
 
 from bench.harness import programs
 from pyxdp_gossip import Umem, XskProgram, XskSocket
-from pyxdp_gossip.bpf.libbpf import BpfMap
-from pyxdp_gossip.bpf.libxdp import ffi, lib
-from pyxdp_gossip.netlink import link
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap
+from pyxdp_gossip.linux.bpf.libxdp import ffi, lib
+from pyxdp_gossip.linux.netlink import link
 
 TASKS: Final = ("receive", "send", "send back", "take")
 BURST: Final = 64

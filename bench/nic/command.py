@@ -22,8 +22,8 @@ from bench.nic import interrupts, refusals, rounds
 from bench.nic.ports import NotRestoredError
 from bench.nic.rounds import Effort, Measured
 from bench.page.nic import BENCHMARK, COLUMNS, LINK, cells, display_name
-from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.linux import netlink
 from pyxdp_gossip.popbox.commands import require_programs
 
 NAME: Final = BENCHMARK

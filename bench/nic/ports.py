@@ -33,9 +33,9 @@ from bench.harness.programs import HERE
 from bench.harness.world import World, clear, inside
 from bench.nic.interrupts import SIGNALS
 from bench.nic.refusals import OWN_NAMESPACE, shown
-from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import links
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import links
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.harness.world import inside
-from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink import messages
-from pyxdp_gossip.netlink.interfaces import RTM_GETLINK
-from pyxdp_gossip.netlink.socket import NLM_F_DUMP, NetlinkError, query, query_all
-from pyxdp_gossip.netlink.veth_peer import RTM_GETNSID
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.netlink import messages
+from pyxdp_gossip.linux.netlink.interfaces import RTM_GETLINK
+from pyxdp_gossip.linux.netlink.socket import NLM_F_DUMP, NetlinkError, query, query_all
+from pyxdp_gossip.linux.netlink.veth_peer import RTM_GETNSID
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 

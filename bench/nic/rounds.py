@@ -37,13 +37,13 @@ from bench.veth.link import (
 )
 from bench.veth.rounds import PACED_SHARE
 from bench.veth.sender import XSK, send_method
-from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import libbpf, links
-from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.runtime.xsk_control import XskControl
-from pyxdp_gossip.drivers.native_xdp import would_crash
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.runtime.xsk_control import XskControl
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.encapsulation import ETH_LEN, overhead
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import libbpf, links
+from pyxdp_gossip.linux.drivers.native_xdp import would_crash
 
 SINK: Final = "bench_sink_load"
 GUE_LEN: Final = ETH_LEN + overhead("gue", 4)

@@ -16,8 +16,8 @@ from ipaddress import IPv4Address
 from typing import Any, Final
 
 from bench.harness.machine import repeat
-from pyxdp_gossip.bpf import libbpf
-from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.linux.bpf import libbpf
 
 CLIENT_ID, SERVER_ID = b"a client", b"a server"
 SHORT: Final = b"\x40" + SERVER_ID + bytes(40)

@@ -24,10 +24,10 @@ from bench.packet import own_sockets
 from bench.table.lookup import headers_to
 from pyxdp_gossip import Umem, XskSocket
 from pyxdp_gossip._native import pack_key4
-from pyxdp_gossip.bpf import libbpf
-from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
 from pyxdp_gossip.forward.templates import HeaderTemplate
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies
+from pyxdp_gossip.linux.bpf import libbpf
 
 OWN_HOST, OTHER_HOST = 1, 2
 OTHER_ADDRESS: Final = IPv4Address("192.0.2.2")

@@ -20,9 +20,9 @@ from bench.harness import programs
 from bench.harness.machine import interleaved_order, paired
 from bench.table.lookup import headers_to
 from pyxdp_gossip._native import pack_key4
-from pyxdp_gossip.bpf import libbpf
-from pyxdp_gossip.bpf.libbpf import BpfObject
-from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.linux.bpf import libbpf
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
 
 SEGMENT, SYN, DATAGRAM = "segment of a stray", "SYN of a stray", "UDP datagram of a stray"
 FIRST: Final = "first of its session"

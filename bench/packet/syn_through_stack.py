@@ -23,7 +23,7 @@ from bench.packet import own_sockets
 from bench.veth import forwarders, link
 from bench.veth.link import HOST, HOST_DEVICE, PORT, SENDER, SENDER_DEVICE, VIP
 from pyxdp_gossip import XskSocket
-from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
 
 WHAT, WITHOUT = "SYN, program and stack", "without hand_off"
 BATCH: Final = 1024  # The SYNs of one round.

@@ -26,11 +26,11 @@ from bench.harness.machine import repeat
 from bench.harness.world import World, inside
 from bench.packet import answers, host_packets, own_sockets, stray, syn_through_stack
 from pyxdp_gossip._native import pack_key4
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.programs.entry import PROGRAM
+from pyxdp_gossip.agent.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.programs.entry import PROGRAM
-from pyxdp_gossip.dataplane.settings import DataplaneSettings
+from pyxdp_gossip.linux.bpf import libbpf
 from pyxdp_gossip.session import Service
 
 HOST: Final = "host"

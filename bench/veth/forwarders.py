@@ -35,15 +35,15 @@ from bench.veth.link import (
     client_keys,
     service_of,
 )
-from pyxdp_gossip import netlink
 from pyxdp_gossip._native import OwnershipLog
-from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.programs.entry import EntryLink
+from pyxdp_gossip.agent.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.programs.entry import EntryLink
-from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.forward.encapsulation import ETH_LEN, overhead
 from pyxdp_gossip.forward.stats import VERDICTS
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
 from pyxdp_gossip.session import Service
 
 OWN_HOST, PEER = 1, 2

@@ -18,7 +18,7 @@ from typing import Final
 from bench.harness import programs
 from bench.harness.world import World
 from bench.veth.sender import Sender
-from pyxdp_gossip.bpf.libbpf import BpfObject, possible_cpus
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject, possible_cpus
 
 SENDER, HOST = "send", "host"  # The names of the two namespaces.
 SENDER_DEVICE, HOST_DEVICE = "sn0", "xg0"

@@ -19,7 +19,7 @@ from functools import cache
 from typing import Final
 
 from bench.harness import programs
-from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
 from pyxdp_gossip.popbox.namespaces import enter
 
 LIVE, XSK = "live frames", "AF_XDP"

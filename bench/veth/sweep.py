@@ -25,8 +25,8 @@ from bench.veth.link import HOST, SENDER
 from bench.veth.rounds import Bench, Effort, Measured
 from bench.veth.sender import send_method
 from pyxdp_gossip._native import XskLoop
-from pyxdp_gossip.dataplane.loops import loop_threads, xsk_loops
-from pyxdp_gossip.dataplane.loops.loop_socket import LoopSocket
+from pyxdp_gossip.agent.dataplane.loops import loop_threads, xsk_loops
+from pyxdp_gossip.agent.dataplane.loops.loop_socket import LoopSocket
 from pyxdp_gossip.errors import HostError
 
 TARGET: Final = "no setting is faster than the defaults"

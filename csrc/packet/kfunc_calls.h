@@ -3,7 +3,8 @@
  * Defines how a BPF program calls a kfunc that the running kernel may lack.
  *
  * Such a call is a placeholder. The loader replaces it with a call of the kfunc, or with the result
- * 0 if the kfunc is unavailable. pyxdp_gossip/bpf/kfuncs.py explains why it is not a weak symbol.
+ * 0 if the kfunc is unavailable. pyxdp_gossip/linux/bpf/kfuncs.py explains why it is not a weak
+ * symbol.
  */
 #ifndef XG_KFUNC_CALLS_H
 #define XG_KFUNC_CALLS_H

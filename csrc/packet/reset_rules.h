@@ -59,7 +59,7 @@ struct event_dedup {
 	__u32 at_ms;	/* The time of the last event. */
 	__u32 packets;	/* The number of packets since that event. */
 	/* The numbers of the flow's last miss, which the agent injects into the local stack
-	 * (dataplane/maps/lost_clients.py). The event has those of an earlier packet. */
+	 * (agent/dataplane/maps/lost_clients.py). The event has those of an earlier packet. */
 	__u32 seq;
 	__u32 ack;
 };

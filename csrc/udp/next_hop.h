@@ -3,8 +3,8 @@
  * Builds the header of a reply from the kernel's tables, if the firewall has refused to send it.
  *
  * The requests of a UdpSocket bypass conntrack, so an output chain takes its replies for new flows.
- * netlink/routes.py makes the same lookups for the agent. These are in C, because a server repeats
- * them for each of thousands of clients.
+ * linux/netlink/routes.py makes the same lookups for the agent. These are in C, because a server
+ * repeats them for each of thousands of clients.
  *
  * Source: rtnetlink(7); inet_rtm_getroute(), inet6_rtm_getroute() and neigh_get() in Linux 6.1.
  */

@@ -14,7 +14,7 @@ sending. Four rings pass the frames between the application and the kernel:
 In zero-copy mode the driver uses the same memory; in copy mode the kernel copies each frame.
 
 The entry point is `XskSocket`, which either manages the frames itself (`_native/frame_pool.pxi`) or
-exposes the four rings for bursts. An agent runs C loops on such sockets (`dataplane/loops/`).
+exposes the four rings for bursts. An agent runs C loops on such sockets.
 
 Close the sockets before the XDP program is detached, because the opposite order has crashed
 kernels. After `kill -9` the kernel releases everything in a safe order: the pinned link holds the

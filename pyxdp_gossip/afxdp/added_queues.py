@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Collection
 from contextlib import ExitStack
 
-from pyxdp_gossip import netlink
+from pyxdp_gossip.linux import netlink
 
 
 def warn_of_added_queues(link: netlink.Link, rx_queues: int, opened: Collection[int] = ()) -> None:

@@ -37,9 +37,9 @@ import warnings
 from enum import Enum, auto
 from typing import Final, Protocol
 
-from pyxdp_gossip.bpf import libbpf, links
-from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.errors import HostError, KernelError
+from pyxdp_gossip.linux.bpf import libbpf, links
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap
 
 # The keys of the agent's program array: NEXT_FOR_ALL and NEXT_FOR_DECAPSULATED of redirect.bpf.c.
 SLOT: Final = bytes(4)

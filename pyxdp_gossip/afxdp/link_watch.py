@@ -11,13 +11,13 @@ from dataclasses import replace
 from shlex import quote
 from typing import Final, NamedTuple
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip._native.rings import FramePool, has_dropped_long_frames, mtu_and_rx_queues
 from pyxdp_gossip.afxdp.loop_waiter import CHECK_INTERVAL_S
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
 from pyxdp_gossip.afxdp.umem import L2_MAX
-from pyxdp_gossip.drivers.socket_losses import DISABLE_GRO
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.drivers.socket_losses import DISABLE_GRO
 
 REOPEN: Final = "close this program's AF_XDP sockets and open them again"
 

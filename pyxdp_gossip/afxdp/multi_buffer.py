@@ -7,9 +7,9 @@ from typing import Final, Literal
 
 from pyxdp_gossip._native import BUFFERS_MAX
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES, WHOLE_KIB_DRIVERS, frame_capacity
-from pyxdp_gossip.drivers.zero_copy import NEEDS_PAGE_FRAMES
-from pyxdp_gossip.netlink import Link
-from pyxdp_gossip.netlink.device import query_netdev
+from pyxdp_gossip.linux.drivers.zero_copy import NEEDS_PAGE_FRAMES
+from pyxdp_gossip.linux.netlink import Link
+from pyxdp_gossip.linux.netlink.device import query_netdev
 
 MultiBufferMode = bool | Literal["long"]
 """Selects when a socket uses multi-buffer frames.

@@ -12,7 +12,7 @@ from typing import Final
 from pyxdp_gossip._native.rings import BurstLoop, FramePool
 from pyxdp_gossip.afxdp.loop_waiter import CHECK_INTERVAL_S, WaitableSocket, deadline_of
 from pyxdp_gossip.afxdp.umem import HINTS
-from pyxdp_gossip.bpf import failures
+from pyxdp_gossip.linux.bpf import failures
 
 SIGNAL_INTERVAL_S: Final = 0.05  # Python runs signal handlers only in its main thread.
 

@@ -13,8 +13,8 @@ from pyxdp_gossip.afxdp.native_loop import NativeLoop
 from pyxdp_gossip.afxdp.packet_stream import PacketStream, let_others_run, wait_for_any
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
 from pyxdp_gossip.afxdp.umem import HINTS, Umem
-from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.linux.bpf import failures
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer

@@ -12,11 +12,11 @@ from contextlib import ExitStack
 from typing import Final
 
 from pyxdp_gossip.afxdp.frame_filter import XskFilter
-from pyxdp_gossip.bpf import libbpf, links
-from pyxdp_gossip.bpf.failures import checked
-from pyxdp_gossip.bpf.libbpf import BpfMap
-from pyxdp_gossip.bpf.libxdp import lib
-from pyxdp_gossip.bpf.links import PinnedLink
+from pyxdp_gossip.linux.bpf import libbpf, links
+from pyxdp_gossip.linux.bpf.failures import checked
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap
+from pyxdp_gossip.linux.bpf.libxdp import lib
+from pyxdp_gossip.linux.bpf.links import PinnedLink
 
 XSKMAP: Final = 17
 NAMES: Final = {2: "filter", 11: "addresses", 12: "tables", XSKMAP: "xsks"}  # By enum bpf_map_type.

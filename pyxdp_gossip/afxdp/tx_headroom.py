@@ -14,9 +14,9 @@ from collections.abc import Iterable
 from functools import cache
 from typing import Final
 
-from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf.libxdp import lib
 
 NEEDED: Final = {"virtio_net": 32}
 """The bytes that suffice for a driver's own header.

@@ -17,11 +17,11 @@ from shlex import quote
 from typing import Any, Final, Protocol
 
 from pyxdp_gossip._native.rings import FORKED
-from pyxdp_gossip.bpf import failures
-from pyxdp_gossip.bpf.libxdp import ffi, lib
-from pyxdp_gossip.bpf.privileges import CAP_IPC_LOCK, thread_capabilities
-from pyxdp_gossip.descriptors.closing import Closing
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.linux.bpf import failures
+from pyxdp_gossip.linux.bpf.libxdp import ffi, lib
+from pyxdp_gossip.linux.bpf.privileges import CAP_IPC_LOCK, thread_capabilities
+from pyxdp_gossip.linux.descriptors.closing import Closing
 
 # The valid frame sizes in bytes. The kernel requires a power of two of at most one page.
 FRAME_SIZES: Final = (2048, 4096)

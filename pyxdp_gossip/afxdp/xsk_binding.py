@@ -13,7 +13,6 @@ import time
 import weakref
 from typing import Any, Final
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip._native import BUFFERS_MAX
 from pyxdp_gossip.afxdp.multi_buffer import MultiBufferMode, needs_multi_buffer
 from pyxdp_gossip.afxdp.umem import (
@@ -27,10 +26,11 @@ from pyxdp_gossip.afxdp.umem import (
     ring_size,
 )
 from pyxdp_gossip.afxdp.xsk_types import RingAddresses
-from pyxdp_gossip.bpf import failures
-from pyxdp_gossip.bpf.libxdp import ffi, lib
-from pyxdp_gossip.descriptors.closing import Closing
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import failures
+from pyxdp_gossip.linux.bpf.libxdp import ffi, lib
+from pyxdp_gossip.linux.descriptors.closing import Closing
 
 MODES: Final = ("auto", "zero-copy", "copy", "skb")
 QUEUE_MAX: Final = (1 << 32) - 1

@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.log.adapter import ErrorThrottle, Logger
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.log.adapter import ErrorThrottle, Logger
 from pyxdp_gossip.session import Service
 
 

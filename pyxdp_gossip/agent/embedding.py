@@ -14,8 +14,8 @@ from typing import Final
 from pyxdp_gossip.agent import stopping
 from pyxdp_gossip.agent.agent import Agent
 from pyxdp_gossip.agent.health.load import FLOODED, FORWARDED
+from pyxdp_gossip.agent.log.adapter import Logger
 from pyxdp_gossip.errors import HostError, format_count
-from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
 USE_REMOTE_NODE: Final = "start the agent with `pyxdp-gossip run`, and use RemoteNode instead"

@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.settings import EVENTS_PER_READ
 from pyxdp_gossip.agent.network.echoes import Echoes
 from pyxdp_gossip.agent.network.probes import InboundPaths
 from pyxdp_gossip.agent.reset.scheduler import TickleScheduler
-from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.settings import EVENTS_PER_READ
 from pyxdp_gossip.event_records import EVENT, EventKind, each_record
 from pyxdp_gossip.gossip.events import IncomingEvent, Misdirected, Misses, PathProbes
 

@@ -10,28 +10,28 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip._native import OwnershipLog
 from pyxdp_gossip.afxdp.tx_headroom import copy_mode_notice
-from pyxdp_gossip.bpf.links import attached_names
+from pyxdp_gossip.agent.dataplane.checks import faults, interface_hint
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.identity import id_file_warning, store_id
+from pyxdp_gossip.agent.dataplane.loops.xsk_loops import needs_generic_mode
+from pyxdp_gossip.agent.dataplane.settings import DataplaneSettings
+from pyxdp_gossip.agent.dataplane.uplink import Uplink
+from pyxdp_gossip.agent.dataplane.uplink_choice import underlay_address, uplink_conflict
+from pyxdp_gossip.agent.log.adapter import Logger
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.dataplane import check_hand_off
-from pyxdp_gossip.dataplane.checks import faults, interface_hint
-from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.identity import id_file_warning, store_id
-from pyxdp_gossip.dataplane.loops.xsk_loops import needs_generic_mode
-from pyxdp_gossip.dataplane.settings import DataplaneSettings
-from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.dataplane.uplink_choice import underlay_address, uplink_conflict
-from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.gossip import GossipCore, LocalHost
 from pyxdp_gossip.gossip.events import SeedsChanged
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.messages import MemberEntry
-from pyxdp_gossip.log.adapter import Logger
-from pyxdp_gossip.netlink.unsupported_services import served_elsewhere
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf.links import attached_names
+from pyxdp_gossip.linux.descriptors.folders import make_folder
+from pyxdp_gossip.linux.netlink.unsupported_services import served_elsewhere
 from pyxdp_gossip.session import Service
 
 

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
+from pyxdp_gossip.agent.log.adapter import Logger
 from pyxdp_gossip.api.members import MemberState
 from pyxdp_gossip.errors import GossipError
-from pyxdp_gossip.log.adapter import Logger
 
 DETACH: Final = "pyxdp-gossip detach --config"
 

@@ -10,13 +10,13 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
-from pyxdp_gossip.bpf import mounts
-from pyxdp_gossip.bpf.libxdp import ffi, lib
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink.listeners import listening_sockets
-from pyxdp_gossip.netlink.messages import NDA_FLAGS_EXT, NEIGHBOUR, build_request, u32
-from pyxdp_gossip.netlink.routes import RTM_NEWNEIGH
-from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NLM_F_ACK, NetlinkError, NetlinkSocket
+from pyxdp_gossip.linux.bpf import mounts
+from pyxdp_gossip.linux.bpf.libxdp import ffi, lib
+from pyxdp_gossip.linux.netlink.listeners import listening_sockets
+from pyxdp_gossip.linux.netlink.messages import NDA_FLAGS_EXT, NEIGHBOUR, build_request, u32
+from pyxdp_gossip.linux.netlink.routes import RTM_NEWNEIGH
+from pyxdp_gossip.linux.netlink.socket import NETLINK_ROUTE, NLM_F_ACK, NetlinkError, NetlinkSocket
 
 ProbeResult = bool | str
 """Whether a feature is present, or a string that explains why the probe was inconclusive."""

@@ -25,8 +25,8 @@ from typing import Final, NoReturn
 import click
 from click.shell_completion import CompletionItem
 
+from pyxdp_gossip.agent.log.journal import prefix
 from pyxdp_gossip.errors import SHORTAGES, GossipError, HostError, printable
-from pyxdp_gossip.log.journal import prefix
 from pyxdp_gossip.release import VERSION
 
 STDERR_TIMEOUT_S: Final = 5.0  # The longest wait for standard error to become writable.
@@ -63,7 +63,6 @@ COMMANDS: Final = {
     "replay": ("cli.replay.commands", "Runs a capture through the data path, without privileges."),
     "run": ("cli.run.command", "Runs the agent in the foreground."),
     "sessions": ("cli.control", "Lists the sessions that this host owns."),
-    "sim": ("cli.sim", "Simulates the gossip of a POP in virtual time, with faults."),
     "status": ("cli.control", "Shows the whole POP and its problems."),
     "support": (
         "cli.doctor.support_command",
@@ -86,7 +85,6 @@ TASKS: Final = {
     "investigate": (
         "history", "owner", "sessions", "members", "dump", "explain", "replay", "support",
     ),
-    "develop": ("sim",),
 }  # fmt: skip
 """The sections of --help. Each lists its commands in the order in which they are needed."""
 
@@ -114,7 +112,7 @@ def unavailable(name: str, why: HostError) -> click.Command:
 class Commands(click.Group):
     """A command group that imports each command's module only when that command is used.
 
-    A running agent needs neither the simulator nor the capture readers, and would keep them in
+    A running agent needs neither the demo nor the capture readers, and would keep them in
     memory for its whole lifetime. Listing the commands imports no module.
     """
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import click
 
-from pyxdp_gossip.announce.stale_routes import still_announced
+from pyxdp_gossip.agent.announce.stale_routes import still_announced
+from pyxdp_gossip.agent.dataplane.detach import detach_all, detach_pinned
 from pyxdp_gossip.cli.options import config_option
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.salvage import PINS, salvage
-from pyxdp_gossip.dataplane.detach import detach_all, detach_pinned
 from pyxdp_gossip.errors import ConfigError, printable
 
 

@@ -12,11 +12,11 @@ from typing import Any
 
 import click
 
+from pyxdp_gossip.agent.history.timeline import format_timeline
+from pyxdp_gossip.api.client import client_fields, find_socket, send_request
 from pyxdp_gossip.cli.control import agent_options, as_json, show
 from pyxdp_gossip.cli.options import UNITS, parse_duration
 from pyxdp_gossip.cli.status_view import local_time
-from pyxdp_gossip.control.client import client_fields, find_socket, send_request
-from pyxdp_gossip.history.timeline import format_timeline
 
 
 def parse_time(words: str) -> datetime:

@@ -9,10 +9,10 @@ import sys
 
 import click
 
+from pyxdp_gossip.agent.kubernetes import janitor
+from pyxdp_gossip.agent.kubernetes.mirror import API_ERRORS, connect, describe
+from pyxdp_gossip.agent.log.handler import Log
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.kubernetes import janitor
-from pyxdp_gossip.kubernetes.mirror import API_ERRORS, connect, describe
-from pyxdp_gossip.log.handler import Log
 
 
 @click.command()

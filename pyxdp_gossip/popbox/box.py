@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
-from pyxdp_gossip.descriptors.limit import raise_file_limit
+from pyxdp_gossip.linux.descriptors.limit import raise_file_limit
 from pyxdp_gossip.popbox import (
     cgroups,
     commands,

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from pyxdp_gossip.bpf.mounts import cgroup2_mount
+from pyxdp_gossip.linux.bpf.mounts import cgroup2_mount
 from pyxdp_gossip.popbox import cgroups, names
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.popbox.failures import BoxError

@@ -8,8 +8,8 @@ from contextlib import closing
 from dataclasses import dataclass, fields
 from pathlib import Path
 
-from pyxdp_gossip.bpf.libbpf import BpfObject, opened_map, pin_object, possible_cpus
-from pyxdp_gossip.bpf.mounts import ensure_bpffs
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject, opened_map, pin_object, possible_cpus
+from pyxdp_gossip.linux.bpf.mounts import ensure_bpffs
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.network import batch
 

@@ -7,10 +7,10 @@ Each function returns None, or one line with the obstacle and its remedy.
 import os
 from collections.abc import Collection
 
-from pyxdp_gossip.bpf.mounts import cgroup2_mount
-from pyxdp_gossip.bpf.privileges import thread_capabilities
 from pyxdp_gossip.capabilities import kernel_probes
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.linux.bpf.mounts import cgroup2_mount
+from pyxdp_gossip.linux.bpf.privileges import thread_capabilities
 from pyxdp_gossip.popbox import commands
 
 CAPABILITIES = {

@@ -8,10 +8,10 @@ from contextlib import suppress
 from typing import Final
 
 from pyxdp_gossip._native import QUEUE_BYTES, QUEUES
-from pyxdp_gossip.bpf.libbpf import AdoptionError
-from pyxdp_gossip.dataplane.maps.counters import read_counters
-from pyxdp_gossip.dataplane.maps.pins import LAYOUT_ID, pinned_map, read_stamp
+from pyxdp_gossip.agent.dataplane.maps.counters import read_counters
+from pyxdp_gossip.agent.dataplane.maps.pins import LAYOUT_ID, pinned_map, read_stamp
 from pyxdp_gossip.forward.stats import NAMES, VERDICTS
+from pyxdp_gossip.linux.bpf.libbpf import AdoptionError
 from pyxdp_gossip.popbox import Box, names
 from tests.box.host_maps import pins_of
 

@@ -4,7 +4,7 @@
 import time
 from typing import Any
 
-from pyxdp_gossip.control.client import TOO_BUSY, AgentError, send_request
+from pyxdp_gossip.api.client import TOO_BUSY, AgentError, send_request
 from pyxdp_gossip.popbox import Box
 from tests.waiting import WAIT_TIMEOUT_S
 

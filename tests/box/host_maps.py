@@ -26,10 +26,10 @@ from pyxdp_gossip._native import (
     pack_key6,
     session_hash,
 )
-from pyxdp_gossip.bpf.libbpf import BpfMap
-from pyxdp_gossip.dataplane.maps.counters import read_counters
-from pyxdp_gossip.dataplane.programs.entry import array_pins
+from pyxdp_gossip.agent.dataplane.maps.counters import read_counters
+from pyxdp_gossip.agent.dataplane.programs.entry import array_pins
 from pyxdp_gossip.forward.stats import NAMES
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap
 from pyxdp_gossip.popbox import Box, leftovers
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.session import Session

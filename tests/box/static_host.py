@@ -13,10 +13,10 @@ from ipaddress import IPv4Address
 from pathlib import Path
 
 from pyxdp_gossip.addresses import parse_endpoint
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.popbox import Box, leftovers, names
 from pyxdp_gossip.session import Service
 

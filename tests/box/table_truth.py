@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from ipaddress import IPv6Address, ip_address
 from struct import Struct
 
-from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap
 from pyxdp_gossip.popbox import Box, leftovers, names
 from tests.box.host_maps import SLOTS
 from tests.waiting import WAIT_TIMEOUT_S

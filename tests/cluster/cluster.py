@@ -17,7 +17,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final, Self
 
-from pyxdp_gossip.bpf.mounts import cgroup2_mount
+from pyxdp_gossip.linux.bpf.mounts import cgroup2_mount
 from pyxdp_gossip.popbox import cgroups
 from pyxdp_gossip.popbox.commands import in_namespace
 from pyxdp_gossip.popbox.namespaces import create_namespaces

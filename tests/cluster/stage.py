@@ -18,8 +18,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from pyxdp_gossip.kubernetes.desired import KEEP
-from pyxdp_gossip.kubernetes.labels import READY
+from pyxdp_gossip.agent.kubernetes.desired import KEEP
+from pyxdp_gossip.agent.kubernetes.labels import READY
 from pyxdp_gossip.popbox.certificate import write_certificate
 from tests.cluster.cluster import HERE, IMAGE, Cluster
 from tests.cluster.traffic import CLIENTS, Broken, Traffic

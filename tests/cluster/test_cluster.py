@@ -22,9 +22,9 @@ from pathlib import Path
 
 import pytest
 
+from pyxdp_gossip.agent.kubernetes.desired import KEEP
+from pyxdp_gossip.agent.kubernetes.labels import READY
 from pyxdp_gossip.config.key_file import generate_key_line
-from pyxdp_gossip.kubernetes.desired import KEEP
-from pyxdp_gossip.kubernetes.labels import READY
 from pyxdp_gossip.popbox.namespaces import call_inside
 from tests.cluster.cluster import IMAGE, Cluster, address_of
 from tests.cluster.server import DRAIN_S

@@ -8,7 +8,7 @@ from signal import SIGINT, SIGKILL
 
 import pytest
 
-from pyxdp_gossip.bpf.mounts import cgroup2_mount
+from pyxdp_gossip.linux.bpf.mounts import cgroup2_mount
 from pyxdp_gossip.popbox import cgroups
 from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 from tests.waiting import wait_for

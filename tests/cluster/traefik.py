@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 
-from pyxdp_gossip.kubernetes.desired import KEEP
+from pyxdp_gossip.agent.kubernetes.desired import KEEP
 from tests.cluster.cluster import IMAGE, ROUTER, Cluster, address_of
 from tests.cluster.stage import avoiding, daemon_set, name_of, service, wait_for_hops
 from tools.cluster_programs import BIN

@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from pyxdp_gossip.bpf import mounts, tcx
-from pyxdp_gossip.bpf.libbpf import XDP_ACTIONS, ProgramRun
+from pyxdp_gossip.linux.bpf import mounts, tcx
+from pyxdp_gossip.linux.bpf.libbpf import XDP_ACTIONS, ProgramRun
 from pyxdp_gossip.popbox.agents import LEAVE, to_toml
 from tests.kernel.called_program import called_program, link_ids
 from tests.kernel.commands import start_command

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.api.client import send_request
 from tests.kernel.agent_host import AgentHost
 
 NEW = {"vip": "198.51.100.1", "port": 443, "protocol": "tcp"}

@@ -17,7 +17,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.linux.bpf import libbpf
 from pyxdp_gossip.units import NS_PER_S
 from tests import bpf_builds
 

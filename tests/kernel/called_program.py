@@ -8,8 +8,8 @@ import re
 import sys
 from pathlib import Path
 
-from pyxdp_gossip.bpf.libbpf import BpfMap, open_pin
-from pyxdp_gossip.dataplane.programs.entry import CALLED, array_pins
+from pyxdp_gossip.agent.dataplane.programs.entry import CALLED, array_pins
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap, open_pin
 
 
 def called_program(pins: Path) -> int:

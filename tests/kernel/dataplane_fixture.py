@@ -21,13 +21,13 @@ import pytest
 
 from pyxdp_gossip._native import session_hash
 from pyxdp_gossip._native.structs import offset_of
-from pyxdp_gossip.bpf.libbpf import ProgramRun, run_program
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.event_records import KernelView
 from pyxdp_gossip.forward.stats import VERDICTS
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies
+from pyxdp_gossip.linux.bpf.libbpf import ProgramRun, run_program
 from pyxdp_gossip.session import Service
 from tests.golden.templates_of_routes import template
 from tests.golden.world import (

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from pyxdp_gossip.bpf.libbpf import BpfObject
-from pyxdp_gossip.bpf.links import PinnedLink, attach_xdp
-from pyxdp_gossip.netlink.socket_buffers import set_buffers
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
+from pyxdp_gossip.linux.bpf.links import PinnedLink, attach_xdp
+from pyxdp_gossip.linux.netlink.socket_buffers import set_buffers
 from tests.golden.templates_of_routes import template
 from tests.golden.world import OWN_MAC, PEER, ROUTES, TUNNEL_PORT
 from tests.kernel.dataplane_fixture import (

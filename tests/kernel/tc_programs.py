@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from pyxdp_gossip.bpf import tcx
-from pyxdp_gossip.bpf.kernel_release import running_release
+from pyxdp_gossip.linux.bpf import tcx
+from pyxdp_gossip.linux.bpf.kernel_release import running_release
 
 HAS_TCX = running_release() >= (6, 6)
 requires_tcx = pytest.mark.needs(linux="6.6")

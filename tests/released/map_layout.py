@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from pyxdp_gossip.dataplane.maps import udp_maps
-from pyxdp_gossip.dataplane.maps.pins import CACHES, LAYOUT_ID, MAPS
+from pyxdp_gossip.agent.dataplane.maps import udp_maps
+from pyxdp_gossip.agent.dataplane.maps.pins import CACHES, LAYOUT_ID, MAPS
 from tests.released.btf import BtfType, read_types
 from tools.paths import ROOT
 
@@ -141,7 +141,7 @@ def constants(csrc: Path, program: Path) -> list[str]:
 
 def describe(tree: Path) -> str:
     """Returns the listing for a built source tree, without its heading."""
-    built = Declarations(tree / "pyxdp_gossip/bpf/redirect.bpf.o")
+    built = Declarations(next((tree / "pyxdp_gossip").rglob("redirect.bpf.o")))
     names = sorted({*MAPS, *CACHES, *udp_maps.NAMES} & built.variables.keys())
     maps = [built.describe_map(name) for name in names]
     with TemporaryDirectory() as folder:

@@ -6,9 +6,9 @@ from __future__ import annotations
 from random import Random
 
 from pyxdp_gossip.config.key_file import Key
-from pyxdp_gossip.sim.host import Host
-from pyxdp_gossip.sim.network import MS
-from pyxdp_gossip.sim.pop import Simulation
+from tools.sim.host import Host
+from tools.sim.network import MS
+from tools.sim.pop import Simulation
 
 PROPAGATION_NS = 305 * MS
 """The time after which a socket event has reached all hosts, even if their agents were idle."""

@@ -9,9 +9,9 @@ from random import Random
 
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.gossip.events import MemberState
-from pyxdp_gossip.sim.host import Host, Size
-from pyxdp_gossip.sim.network import MS
-from pyxdp_gossip.sim.pop import Simulation
+from tools.sim.host import Host, Size
+from tools.sim.network import MS
+from tools.sim.pop import Simulation
 
 SIZE = Size(buckets=1 << 10, digest_buckets=1 << 10, datagrams=4096)
 STEP_NS = 250 * MS

@@ -6,8 +6,8 @@ from __future__ import annotations
 import pytest
 
 from pyxdp_gossip.gossip.reset.completeness import Completeness
-from pyxdp_gossip.sim.pop import Simulation
-from pyxdp_gossip.sim.run import simulate
+from tools.sim.pop import Simulation
+from tools.sim.run import simulate
 
 pytestmark = pytest.mark.slow
 

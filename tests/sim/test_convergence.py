@@ -12,10 +12,10 @@ from ipaddress import IPv4Address
 import pytest
 
 from pyxdp_gossip.session import Service
-from pyxdp_gossip.sim.costs import SLOT_COST_NS, Cpu, MeteredLog
-from pyxdp_gossip.sim.network import MS
-from pyxdp_gossip.sim.pop import Simulation
 from tests.sim.large_pop import SIZE, cold_pop, converge, formed_pop, open_sessions, partition
+from tools.sim.costs import SLOT_COST_NS, Cpu, MeteredLog
+from tools.sim.network import MS
+from tools.sim.pop import Simulation
 
 VIP = IPv4Address("198.51.100.1")
 SLOW = pytest.mark.slow

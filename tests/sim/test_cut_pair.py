@@ -4,8 +4,8 @@
 from __future__ import annotations
 
 from pyxdp_gossip.gossip.paths.detours import Detours
-from pyxdp_gossip.sim.network import MS
 from tests.sim.joined_pop import PROPAGATION_NS, pop_of
+from tools.sim.network import MS
 
 OLD, NEW, ENDED = 1, 2, 3
 

@@ -11,9 +11,6 @@ import pytest
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.gossip.events import DatagramRefused, MemberChanged, MemberState, VmRolledBack
 from pyxdp_gossip.gossip.fallback import GREETINGS_PER_S, LEASE_NS
-from pyxdp_gossip.sim.host import Host, host_at
-from pyxdp_gossip.sim.network import MS
-from pyxdp_gossip.sim.pop import Simulation
 from tests.sim.large_pop import (
     cold_pop,
     converge,
@@ -22,6 +19,9 @@ from tests.sim.large_pop import (
     partition,
     wrong_views,
 )
+from tools.sim.host import Host, host_at
+from tools.sim.network import MS
+from tools.sim.pop import Simulation
 
 SIZES = [
     8,

@@ -9,9 +9,9 @@ import sys
 import pytest
 from click.testing import CliRunner
 
-from pyxdp_gossip.cli import sim as progress
-from pyxdp_gossip.cli.sim import sim_command
-from pyxdp_gossip.sim.run import simulate
+from tools.sim import __main__ as progress
+from tools.sim.__main__ import sim_command
+from tools.sim.run import simulate
 
 
 class Terminal(io.StringIO):

@@ -10,8 +10,8 @@ from typing import NamedTuple
 import pytest
 
 from pyxdp_gossip.gossip.state.member_table import MemberTable
-from pyxdp_gossip.sim.network import MS
 from tests.sim.large_pop import converge, formed_pop
+from tools.sim.network import MS
 
 SMALL, LARGE = 16, 48
 GROWTH_MAX = 1.3 * LARGE / SMALL  # The margin allows for a host not being its own peer.

@@ -16,9 +16,9 @@ from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.event_records import EventKind
 from pyxdp_gossip.gossip.events import SocketEvents
-from pyxdp_gossip.sim.host import Host, Size, record
-from pyxdp_gossip.sim.network import MS
-from pyxdp_gossip.sim.pop import Simulation
+from tools.sim.host import Host, Size, record
+from tools.sim.network import MS
+from tools.sim.pop import Simulation
 
 HOSTS = 4
 SESSIONS = 50_000  # per host, before any datagram is lost

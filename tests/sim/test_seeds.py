@@ -9,9 +9,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from pyxdp_gossip.cli.sim import replay_command, simulate_many
-from pyxdp_gossip.sim.nemesis import FAULTS
-from pyxdp_gossip.sim.run import Result, simulate
+from tools.sim.__main__ import replay_command, simulate_many
+from tools.sim.nemesis import FAULTS
+from tools.sim.run import Result, simulate
 
 SEEDS = 100  # This takes two minutes on two cores. `make sim` runs a thousand seeds.
 FEW_SEEDS = range(1, 4)

@@ -11,12 +11,12 @@ from pyxdp_gossip.gossip.reset import verdicts
 from pyxdp_gossip.gossip.reset.failed_hosts import FailedHosts
 from pyxdp_gossip.gossip.reset.owner_check import CheckState
 from pyxdp_gossip.gossip.reset.verdicts import QueryResult
-from pyxdp_gossip.sim import datapath
-from pyxdp_gossip.sim.host import record
-from pyxdp_gossip.sim.network import MS
-from pyxdp_gossip.sim.pop import Simulation
-from pyxdp_gossip.sim.run import simulate
 from tests.sim.joined_pop import PROPAGATION_NS, pop_of
+from tools.sim import datapath
+from tools.sim.host import record
+from tools.sim.network import MS
+from tools.sim.pop import Simulation
+from tools.sim.run import simulate
 
 CLIENT = 1
 

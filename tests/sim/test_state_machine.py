@@ -14,12 +14,12 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.gossip.events import Drain
-from pyxdp_gossip.sim.host import Host
-from pyxdp_gossip.sim.nemesis import Nemesis
-from pyxdp_gossip.sim.network import MS
-from pyxdp_gossip.sim.pop import Simulation
-from pyxdp_gossip.sim.run import QUIET_MS
 from tests.examples import examples
+from tools.sim.host import Host
+from tools.sim.nemesis import Nemesis
+from tools.sim.network import MS
+from tools.sim.pop import Simulation
+from tools.sim.run import QUIET_MS
 
 HOSTS = 4
 CLIENTS = 6  # a small number, so that the same sessions are often hit by different faults

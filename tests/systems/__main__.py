@@ -72,7 +72,7 @@ def clang(tree: Tree, _: dict[str, str]) -> None:
     tree.run(
         "cd /root/pyxdp-gossip; CC=clang XG_CFLAGS=-Werror .venv/bin/pip -q install --no-deps "
         "--no-build-isolation --target /root/by-clang .; cd /root/by-clang;"
-        "PYTHONPATH=. /root/pyxdp-gossip/.venv/bin/python -m pyxdp_gossip sim --hosts 3",
+        "PYTHONPATH=/root/pyxdp-gossip /root/pyxdp-gossip/.venv/bin/python -m tools.sim --hosts 3",
         BUILD_TIMEOUT_S,
     )
 

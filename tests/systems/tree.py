@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from pyxdp_gossip.bpf import mounts
+from pyxdp_gossip.linux.bpf import mounts
 
 ENTER = Path(__file__).with_name("enter.sh")
 ENVIRONMENT = {

@@ -4,8 +4,8 @@
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
-from pyxdp_gossip.bpf.libbpf import OBJECT_DIR, BpfObject
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
+from pyxdp_gossip.linux.bpf.libbpf import OBJECT_DIR, BpfObject
 
 OBJECTS = sorted(path.name.removesuffix(".bpf.o") for path in OBJECT_DIR.glob("*.bpf.o"))
 PROGRAMS = {

@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from pyxdp_gossip._native import OwnershipLog, OwnerStates, SessionTable, buckets_for
-from pyxdp_gossip.announce.facts import ServiceState
+from pyxdp_gossip.agent.announce.facts import ServiceState
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.gossip.core import GossipCore, LocalHost
 from pyxdp_gossip.gossip.events import OffersUpdated, ServingUpdated

@@ -16,16 +16,16 @@ from bench.scaling.stand_ins.core import StandInCore
 from bench.scaling.stand_ins.sessions import UNUSED, Sessions
 from pyxdp_gossip import _native as native
 from pyxdp_gossip.addresses import packed16
+from pyxdp_gossip.agent.formats.control_messages import _header, path_payload, probe_payload
 from pyxdp_gossip.agent.health.health import CHECK_INTERVAL_NS
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.event_records import EventKind, EventRecord
-from pyxdp_gossip.forward.control_messages import _header, path_payload, probe_payload
 from pyxdp_gossip.forward.cookie import tunnel_cookie
 from pyxdp_gossip.gossip import events
 from pyxdp_gossip.gossip.state.outbox import Endpoint
 from pyxdp_gossip.gossip.wire.header import is_urgent
 from pyxdp_gossip.gossip.wire.messages import HostReport
-from pyxdp_gossip.netlink.socket_buffers import SO_RCVBUFFORCE
+from pyxdp_gossip.linux.netlink.socket_buffers import SO_RCVBUFFORCE
 from pyxdp_gossip.popbox.names import POP_MTU, host_address
 from pyxdp_gossip.release import RELEASE
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S

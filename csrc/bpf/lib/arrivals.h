@@ -8,8 +8,9 @@
  *   - `drain --wait-router` counts every address as a client, except a few with a steady rhythm.
  *   - The choice of takers counts only new addresses, and those that are too fast for a checker.
  *
- * The agent reads and clears the results (dataplane/runtime/arrivals.py). They never decide what
- * happens to a packet. Once they are saturated, packets need no work, so a busy host examines few.
+ * The agent reads and clears the results (agent/dataplane/runtime/arrivals.py). They never decide
+ * what happens to a packet. Once they are saturated, packets need no work, so a busy host examines
+ * few.
  */
 #ifndef XG_BPF_ARRIVALS_H
 #define XG_BPF_ARRIVALS_H

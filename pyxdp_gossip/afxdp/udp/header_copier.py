@@ -15,13 +15,13 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
-from pyxdp_gossip.bpf import libbpf, links, tcx
-from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, Pinned
-from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink.tc_filter import Filter, egress_programs, has_ingress_qdisc
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import libbpf, links, tcx
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap, BpfObject, Pinned
+from pyxdp_gossip.linux.bpf.libxdp import lib
+from pyxdp_gossip.linux.netlink.tc_filter import Filter, egress_programs, has_ingress_qdisc
 
 PROGRAM: Final = "xg_copy_header"
 FIRST_HANDLE: Final = 0x5855_0000

@@ -6,8 +6,8 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from pyxdp_gossip.netlink.monitor import GROUPS, RTM_DELNEIGH, RTM_NEWNEIGH
-from pyxdp_gossip.netlink.socket import (
+from pyxdp_gossip.linux.netlink.monitor import GROUPS, RTM_DELNEIGH, RTM_NEWNEIGH
+from pyxdp_gossip.linux.netlink.socket import (
     NETLINK_GET_STRICT_CHK,
     NETLINK_ROUTE,
     SOL_NETLINK,

@@ -14,7 +14,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property, partial
 from typing import Final
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip._native.rings import UdpLeases, UdpQueues
 from pyxdp_gossip.afxdp.frame_filter import IpPrefix
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for
@@ -30,12 +29,13 @@ from pyxdp_gossip.afxdp.umem import LIBXDP, default_frames
 from pyxdp_gossip.afxdp.xsk import FRAMES_MIN, parts_of
 from pyxdp_gossip.afxdp.xsk_binding import MODES
 from pyxdp_gossip.afxdp.xsk_sockets import XskSockets, open_filtered, queue_numbers
-from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, possible_cpus
-from pyxdp_gossip.descriptors.closer import Closer
-from pyxdp_gossip.drivers.quirks import most_added_queues
 from pyxdp_gossip.errors import HostError, KernelError
-from pyxdp_gossip.netlink import conntrack
-from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NetlinkSocket
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap, BpfObject, possible_cpus
+from pyxdp_gossip.linux.descriptors.closer import Closer
+from pyxdp_gossip.linux.drivers.quirks import most_added_queues
+from pyxdp_gossip.linux.netlink import conntrack
+from pyxdp_gossip.linux.netlink.socket import NETLINK_ROUTE, NetlinkSocket
 
 # The default size of all queues' frames together. With the rings and the flow table, they take
 # less than 64 MiB.

@@ -12,15 +12,15 @@ from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Final
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.frame_filter import IpAddress, IpPrefix
-from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.errors import HostError, KernelError
-from pyxdp_gossip.netlink.listeners import listener_devices
-from pyxdp_gossip.netlink.route_messages import family_of
-from pyxdp_gossip.netlink.socket_buffers import set_buffers
-from pyxdp_gossip.netlink.table_routes import local_routes
-from pyxdp_gossip.netlink.vrf import bind_to_device
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import failures
+from pyxdp_gossip.linux.netlink.listeners import listener_devices
+from pyxdp_gossip.linux.netlink.route_messages import family_of
+from pyxdp_gossip.linux.netlink.socket_buffers import set_buffers
+from pyxdp_gossip.linux.netlink.table_routes import local_routes
+from pyxdp_gossip.linux.netlink.vrf import bind_to_device
 
 # The most addresses of an IP version that get a socket each, which leaves the port of the host's
 # other addresses to other servers. More addresses share a wildcard socket.

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from pyxdp_gossip._native.rings import UdpEndpoint
 from pyxdp_gossip.afxdp.udp.port import Port
-from pyxdp_gossip.netlink.ipsec import IpsecPolicies
+from pyxdp_gossip.linux.netlink.ipsec import IpsecPolicies
 
 DATAGRAMS_PER_TURN: Final = 32  # uvloop reads as many from each of its own sockets.
 HIGH_WATER: Final = 64 << 10  # The default of asyncio and uvloop.

@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from ipaddress import ip_network
 from typing import ClassVar, Final
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip._native.structs import codec_of
 from pyxdp_gossip.afxdp.frame_filter import MAPPED, IpPrefix
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for
 from pyxdp_gossip.afxdp.umem import frame_capacity
-from pyxdp_gossip.netlink.table_routes import local_routes
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.netlink.table_routes import local_routes
 
 FILTER: Final = codec_of("xg_udp_filter", "ifindex", "frame_max", "mac")
 ADDRESS_KEY: Final = codec_of(

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from pyxdp_gossip._native.structs import codec_of
-from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap
 from pyxdp_gossip.units import NS_PER_S
 
 _KEY: Final = codec_of("xg_taker_key", "slot", "host")

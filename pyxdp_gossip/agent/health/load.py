@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from pyxdp_gossip.dataplane.runtime.arrivals import pop_arrivals
-from pyxdp_gossip.dataplane.runtime.reports import ProgramReports
+from pyxdp_gossip.agent.dataplane.runtime.arrivals import pop_arrivals
+from pyxdp_gossip.agent.dataplane.runtime.reports import ProgramReports
 from pyxdp_gossip.units import NS_PER_S
 
 FORWARDED: Final = (

@@ -16,9 +16,9 @@ from contextlib import suppress
 from typing import Final
 
 from pyxdp_gossip.addresses import Address
-from pyxdp_gossip.dataplane.maps.outcomes import OutcomeCounter
+from pyxdp_gossip.agent.dataplane.maps.outcomes import OutcomeCounter
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink.tcp_info import TcpInfo, tcp_info
+from pyxdp_gossip.linux.netlink.tcp_info import TcpInfo, tcp_info
 from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_S
 

@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from pyxdp_gossip.agent.health.load import Load
+from pyxdp_gossip.agent.log.adapter import Logger
+from pyxdp_gossip.agent.problems import TRANSIENT_NS, Fault, Faults
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.wire.messages import Problem
-from pyxdp_gossip.log.adapter import Logger
-from pyxdp_gossip.problems import TRANSIENT_NS, Fault, Faults
 from pyxdp_gossip.session import Service
 
 Item = TypeVar("Item")

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.health.host_checks import SESSIONS_MIN, clients_unseen
+from pyxdp_gossip.agent.problems import Faults
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EventRecord, session_in
-from pyxdp_gossip.problems import Faults
+from pyxdp_gossip.linux import netlink
 from pyxdp_gossip.units import NS_PER_S
 
 INTERVAL_NS: Final = 10 * NS_PER_S

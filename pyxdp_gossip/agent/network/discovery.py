@@ -6,8 +6,8 @@ from __future__ import annotations
 import threading
 from typing import Final, Self
 
+from pyxdp_gossip.agent.problems import MEMBERS_INVALID, Faults
 from pyxdp_gossip.config.member_source import MemberSource, ResolvedMembers
-from pyxdp_gossip.problems import MEMBERS_INVALID, Faults
 
 # An error quotes the wrong line, and all problems of a host must fit into one report.
 REASON_MAX: Final = 200

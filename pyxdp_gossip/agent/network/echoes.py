@@ -17,10 +17,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from pyxdp_gossip import problems
+from pyxdp_gossip.agent import problems
+from pyxdp_gossip.agent.formats.control_messages import Echo
+from pyxdp_gossip.agent.problems import Faults
 from pyxdp_gossip.event_records import unpack_records
-from pyxdp_gossip.forward.control_messages import Echo
-from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.units import NS_PER_S
 
 INTERVAL_NS: Final = 2 * NS_PER_S  # The pause between the beginnings of two tests.

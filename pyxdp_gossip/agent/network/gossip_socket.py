@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from ipaddress import IPv6Address
 from typing import Final
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip._native import READ_BATCH, DatagramReader, EventRing
 from pyxdp_gossip.addresses import Address, format_endpoint
 from pyxdp_gossip.agent.network.sockets import (
@@ -23,11 +22,12 @@ from pyxdp_gossip.agent.network.sockets import (
     bind_local,
     send_datagram,
 )
-from pyxdp_gossip.bpf.libbpf import BpfObject
-from pyxdp_gossip.descriptors.closing import Closing, closed_at_fork
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink.socket_buffers import set_buffers
-from pyxdp_gossip.netlink.vrf import bind_to_device, bind_to_vrf
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
+from pyxdp_gossip.linux.descriptors.closing import Closing, closed_at_fork
+from pyxdp_gossip.linux.netlink.socket_buffers import set_buffers
+from pyxdp_gossip.linux.netlink.vrf import bind_to_device, bind_to_vrf
 
 # The size of a socket's receive buffer, which the kernel doubles. If the agent stalls, the buffer
 # holds one second of snapshots from 64 hosts. The unit is pages, because a driver with an XDP

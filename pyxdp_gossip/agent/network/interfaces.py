@@ -7,16 +7,17 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 
-from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.addresses import Address
+from pyxdp_gossip.agent import problems
+from pyxdp_gossip.agent.dataplane.checks import interface_hint
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.uplink import Uplink
 from pyxdp_gossip.agent.network.gossip_socket import GossipSocket
+from pyxdp_gossip.agent.problems import Fault
 from pyxdp_gossip.api.events import InterfaceChanged, InterfaceState
-from pyxdp_gossip.dataplane.checks import interface_hint
-from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.drivers.quirks import LOSES_PROGRAM_ON_RESET
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.problems import Fault
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.drivers.quirks import LOSES_PROGRAM_ON_RESET
 
 
 class InterfaceMonitor:

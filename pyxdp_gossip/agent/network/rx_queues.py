@@ -6,13 +6,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from pyxdp_gossip import netlink, problems
+from pyxdp_gossip.agent import problems
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.runtime.xsk_control import Loan
+from pyxdp_gossip.agent.dataplane.uplink import Uplink
+from pyxdp_gossip.agent.log.adapter import Logger
+from pyxdp_gossip.agent.problems import Fault
 from pyxdp_gossip.api.events import QueuesChanged
-from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.runtime.xsk_control import Loan
-from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.log.adapter import Logger
-from pyxdp_gossip.problems import Fault
+from pyxdp_gossip.linux import netlink
 from pyxdp_gossip.units import NS_PER_S
 
 # rtnetlink sends no notification when the queue count or a ring size changes, so the agent polls.

@@ -8,17 +8,17 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
-from pyxdp_gossip import problems
 from pyxdp_gossip.addresses import Address
+from pyxdp_gossip.agent import problems
+from pyxdp_gossip.agent.dataplane.checks.faults import interfaces_down
+from pyxdp_gossip.agent.log.adapter import ErrorThrottle
 from pyxdp_gossip.agent.network.interfaces import InterfaceMonitor
 from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.agent.network.rx_queues import RxQueueMonitor
+from pyxdp_gossip.agent.problems import Faults
 from pyxdp_gossip.api.events import InterfaceState
-from pyxdp_gossip.cpu_budget import CpuBudget
-from pyxdp_gossip.dataplane.checks.faults import interfaces_down
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.log.adapter import ErrorThrottle
-from pyxdp_gossip.problems import Faults
+from pyxdp_gossip.linux.cpu_budget import CpuBudget
 
 REFRESH_SHARE: Final = 1 / 11
 """Refreshes take at most this share of the agent's time, including their waits for the kernel.

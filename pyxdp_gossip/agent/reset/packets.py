@@ -16,13 +16,13 @@ from pyxdp_gossip._native import (
     tickle_known_clients,
 )
 from pyxdp_gossip.addresses import Address
-from pyxdp_gossip.descriptors.closing import Closing
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EventRecord
 from pyxdp_gossip.forward.checksum import folded_sum
 from pyxdp_gossip.forward.forwarder import pack_services
-from pyxdp_gossip.netlink.socket_buffers import set_buffers
-from pyxdp_gossip.netlink.vrf import bind_to_vrf
+from pyxdp_gossip.linux.descriptors.closing import Closing
+from pyxdp_gossip.linux.netlink.socket_buffers import set_buffers
+from pyxdp_gossip.linux.netlink.vrf import bind_to_vrf
 from pyxdp_gossip.session import Service
 
 ACK: Final = 0x10

@@ -8,8 +8,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import islice
 from typing import Final
 
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.formats import query_frames
 from pyxdp_gossip.agent.sessions.claims import close_record, slot_of
-from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import (
     EVENT,
@@ -19,7 +20,6 @@ from pyxdp_gossip.event_records import (
     session_in,
     slot_in,
 )
-from pyxdp_gossip.forward import query_frames
 from pyxdp_gossip.session import Service
 
 POLL_BATCH: Final = 64

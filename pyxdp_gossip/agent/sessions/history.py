@@ -13,7 +13,11 @@ from typing import Any, Final
 
 from pyxdp_gossip._native import EventRing
 from pyxdp_gossip.addresses import Address
-from pyxdp_gossip.dataplane.settings import EVENTS_PER_READ
+from pyxdp_gossip.agent.dataplane.settings import EVENTS_PER_READ
+from pyxdp_gossip.agent.history import store
+from pyxdp_gossip.agent.history.json_view import anomaly_dict
+from pyxdp_gossip.agent.history.rehash import RehashDetector
+from pyxdp_gossip.agent.log.adapter import ErrorThrottle
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EVENT, EventKind, unpack_records
 from pyxdp_gossip.gossip.events import (
@@ -25,10 +29,6 @@ from pyxdp_gossip.gossip.events import (
 )
 from pyxdp_gossip.gossip.membership.reports import EVENTS_MAX
 from pyxdp_gossip.gossip.wire.messages import History, HistoryQuery
-from pyxdp_gossip.history import store
-from pyxdp_gossip.history.json_view import anomaly_dict
-from pyxdp_gossip.history.rehash import RehashDetector
-from pyxdp_gossip.log.adapter import ErrorThrottle
 from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_S
 

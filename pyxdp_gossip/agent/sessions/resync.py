@@ -8,9 +8,9 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 from pyxdp_gossip._native import OwnershipLog
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
 from pyxdp_gossip.agent.sessions.close_poller import SocketPoller
 from pyxdp_gossip.agent.sessions.nat import NatTracker
-from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 

@@ -10,9 +10,9 @@ from typing import Final
 
 from pyxdp_gossip._native import buckets_for
 from pyxdp_gossip.agent.context import AgentContext
+from pyxdp_gossip.agent.dataplane.maps.table_memory import BUCKET_BYTES, memory_limit
+from pyxdp_gossip.agent.dataplane.table_growth import STEP_S
 from pyxdp_gossip.config.config import SESSIONS_MAX
-from pyxdp_gossip.dataplane.maps.table_memory import BUCKET_BYTES, memory_limit
-from pyxdp_gossip.dataplane.table_growth import STEP_S
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 

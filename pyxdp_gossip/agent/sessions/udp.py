@@ -12,8 +12,8 @@ from pyxdp_gossip._native import pack_event
 from pyxdp_gossip._native.structs import codec_of
 from pyxdp_gossip.addresses import packed16, unpacked16
 from pyxdp_gossip.agent.sessions.claims import close_record, slot_of
-from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.event_records import EventKind, session_in
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap
 from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service
 from pyxdp_gossip.units import NS_PER_S
 

@@ -8,14 +8,14 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from typing import Final, Self
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip._native import EventRing
 from pyxdp_gossip.addresses import packed16
-from pyxdp_gossip.bpf.libbpf import BpfObject
-from pyxdp_gossip.dataplane.programs import tc
+from pyxdp_gossip.agent.dataplane.programs import tc
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EventRecord, unpack_records
-from pyxdp_gossip.netlink.tc_filter import Filter
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
+from pyxdp_gossip.linux.netlink.tc_filter import Filter
 from pyxdp_gossip.session import PROTOCOL_NUMBERS, Protocol, Service
 
 HOOKS: Final[Mapping[Protocol, tc.Hook]] = {

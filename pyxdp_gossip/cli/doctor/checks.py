@@ -9,9 +9,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.addresses import Address
-from pyxdp_gossip.bpf.privileges import thread_capabilities
+from pyxdp_gossip.agent.dataplane.identity import with_identity
+from pyxdp_gossip.agent.dataplane.uplink_choice import underlay_address, with_interface
 from pyxdp_gossip.capabilities.report import features
 from pyxdp_gossip.cli.doctor import host as doctor_host
 from pyxdp_gossip.cli.doctor import network as doctor_network
@@ -23,9 +23,9 @@ from pyxdp_gossip.cli.doctor.unprotected import unprotected
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.member_source import MemberSource, ResolvedMembers
 from pyxdp_gossip.config.text_file import read_toml
-from pyxdp_gossip.dataplane.identity import with_identity
-from pyxdp_gossip.dataplane.uplink_choice import underlay_address, with_interface
 from pyxdp_gossip.errors import ConfigError, HostError
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf.privileges import thread_capabilities
 
 Check = Callable[[CheckContext], Iterable[Finding]]
 CHECKS: Final[tuple[Check, ...]] = (

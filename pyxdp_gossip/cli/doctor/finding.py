@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Final, Literal
 
 from pyxdp_gossip.addresses import Address
+from pyxdp_gossip.agent.problems import Fault
 from pyxdp_gossip.capabilities.report import Features
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.member_source import ResolvedMembers
-from pyxdp_gossip.netlink import Link
-from pyxdp_gossip.problems import Fault
+from pyxdp_gossip.linux.netlink import Link
 
 State = Literal["ok", "warning", "problem"]
 

@@ -9,17 +9,17 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.afxdp.tx_headroom import copy_mode_notice
-from pyxdp_gossip.bpf import mounts
+from pyxdp_gossip.agent.control.access import obstacle
+from pyxdp_gossip.agent.dataplane.loops.xsk_loops import needs_generic_mode
+from pyxdp_gossip.api.client import readers_socket
 from pyxdp_gossip.capabilities.report import Feature
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
 from pyxdp_gossip.config.dataplane import uses_loops
-from pyxdp_gossip.control.access import obstacle
-from pyxdp_gossip.control.client import readers_socket
-from pyxdp_gossip.dataplane.loops.xsk_loops import needs_generic_mode
-from pyxdp_gossip.drivers.quirks import release
 from pyxdp_gossip.errors import HostError, format_count
-from pyxdp_gossip.netlink import device_of
+from pyxdp_gossip.linux.bpf import mounts
+from pyxdp_gossip.linux.drivers.quirks import release
+from pyxdp_gossip.linux.netlink import device_of
 
 KERNEL_MIN: Final = (6, 1)
 CAPABILITIES: Final = {

@@ -13,7 +13,7 @@ from typing import Final
 from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.agent.network.sockets import MTU_DISCOVER, PMTUDISC_PROBE, bind_local
 from pyxdp_gossip.forward.checksum import folded_sum
-from pyxdp_gossip.netlink.vrf import bind_to_vrf
+from pyxdp_gossip.linux.netlink.vrf import bind_to_vrf
 
 REPLY_TIMEOUT_S: Final = 0.3
 SMALL_PROBE_BYTES: Final = 128

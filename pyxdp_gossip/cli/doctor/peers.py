@@ -15,6 +15,8 @@ from typing import Final
 from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.agent.health.pop_checks import CLOCK_SKEW_MAX_MS
 from pyxdp_gossip.agent.network.gossip_socket import GossipSocket
+from pyxdp_gossip.agent.problems import NO_SERVICES, REFUSALS, Severity, kind_of
+from pyxdp_gossip.api.client import AgentError, read_status
 from pyxdp_gossip.api.status import (
     Status,
 )
@@ -23,14 +25,12 @@ from pyxdp_gossip.cli.doctor.mtu_probe import probe_mtu
 from pyxdp_gossip.cli.doctor.network import agent_runs
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import HOST_ID_MAX
-from pyxdp_gossip.control.client import AgentError, read_status
 from pyxdp_gossip.errors import HostError, PeerError
 from pyxdp_gossip.forward.encapsulation import CLIENT_MTU, overhead
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.codec import encode_message
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import Heartbeat, Hello, HostReport, HostState, Welcome
-from pyxdp_gossip.problems import NO_SERVICES, REFUSALS, Severity, kind_of
 from pyxdp_gossip.units import NS_PER_MS
 
 TIMEOUT_S: Final = 2.0

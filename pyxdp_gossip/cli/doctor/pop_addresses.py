@@ -18,7 +18,7 @@ from pyxdp_gossip.cli.doctor.anonymize import addresses_in
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.member_source import MemberSource
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink.table_routes import local_routes
+from pyxdp_gossip.linux.netlink.table_routes import local_routes
 
 # In each of these files, the pattern's group is an address of the POP, or a version number.
 OWN_FIELDS: Final = {

@@ -11,16 +11,16 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 from typing import Final
 
-from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf.kfuncs import Obstacle
-from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.agent.dataplane.maps.host_maps import HostMaps
+from pyxdp_gossip.agent.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
 from pyxdp_gossip.cli.doctor.host import missing_capabilities
 from pyxdp_gossip.cli.hardening import drop_capabilities
 from pyxdp_gossip.config.config import Config, TableConfig
-from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
-from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf.kfuncs import Obstacle
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
 
 CHECK: Final = "BPF programs"
 UNIT: Final = "pyxdp-gossip.service"

@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from pyxdp_gossip.agent.dataplane.checks.faults import foreign_routes
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
 from pyxdp_gossip.cli.doctor.networkd import manages_foreign_routes
-from pyxdp_gossip.dataplane.checks.faults import foreign_routes
 from pyxdp_gossip.errors import format_count
-from pyxdp_gossip.netlink.table_routes import ROUTE_PROTOCOL, TableRoute, routes_of
+from pyxdp_gossip.linux.netlink.table_routes import ROUTE_PROTOCOL, TableRoute, routes_of
 
 NAMES: Final = {"bird": "BIRD", "zebra": "FRR"}
 NETWORKD: Final = "systemd-network"  # The kernel truncates a process name to 15 bytes.

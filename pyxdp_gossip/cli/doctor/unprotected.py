@@ -7,14 +7,14 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from ipaddress import ip_network
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.addresses import Address, format_endpoint, packed16
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
 from pyxdp_gossip.cli.init import find_servers, served_ports, service_lines
 from pyxdp_gossip.cli.proxy_ports import Listener, Port, guessed_ports
 from pyxdp_gossip.config.summary import LISTED_MAX, collapse
 from pyxdp_gossip.errors import abbreviate_list
-from pyxdp_gossip.netlink.table_routes import loopback_prefixes
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.netlink.table_routes import loopback_prefixes
 
 
 def unprotected(context: CheckContext) -> Iterator[Finding]:

@@ -12,11 +12,11 @@ from typing import Final
 import click
 
 from pyxdp_gossip.addresses import format_endpoint
+from pyxdp_gossip.api.client import TIMEOUT_S, read_status
 from pyxdp_gossip.cli import hardening
 from pyxdp_gossip.cli.options import config_option
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.salvage import LISTEN, PINS, SOCKET, salvage
-from pyxdp_gossip.control.client import TIMEOUT_S, read_status
 from pyxdp_gossip.errors import ConfigError, HostError, printable
 from pyxdp_gossip.release import VERSION
 
@@ -38,9 +38,9 @@ def export_command(config: Path) -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     hardening.disable_core_dumps()  # A core dump would contain the cookies in the pinned maps.
     # These imports are deferred so that the other commands work without libxdp.
+    from pyxdp_gossip.agent.dataplane.live_tables import read_live_outcomes, read_statistics
     from pyxdp_gossip.cli.export.collector import HostCollector
     from pyxdp_gossip.cli.export.server import MetricsServer
-    from pyxdp_gossip.dataplane.live_tables import read_live_outcomes, read_statistics
 
     loaded = _load(config)
     address, port = loaded.metrics_listen or DEFAULT_LISTEN

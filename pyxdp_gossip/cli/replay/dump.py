@@ -10,11 +10,11 @@ from typing import Any
 
 from pyxdp_gossip._native import LINGER, NO_TEMPLATE, UNOWNED, TemplateStruct
 from pyxdp_gossip.addresses import format_address, unpacked16
-from pyxdp_gossip.dataplane.live_tables import LiveTables
+from pyxdp_gossip.agent.dataplane.live_tables import LiveTables
+from pyxdp_gossip.agent.formats.hand_off_rules import HandOffRules
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.forward.explanation import FORMATS
 from pyxdp_gossip.forward.forwarder import unpack_services
-from pyxdp_gossip.forward.hand_off import HandOffRules
 from pyxdp_gossip.forward.templates import HeaderTemplate
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies
 from pyxdp_gossip.session import Service

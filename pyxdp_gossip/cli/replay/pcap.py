@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, Self
 
 from pyxdp_gossip.cli.replay import link_layers
-from pyxdp_gossip.descriptors.closing import Closing
 from pyxdp_gossip.errors import ConfigError
+from pyxdp_gossip.linux.descriptors.closing import Closing
 from pyxdp_gossip.units import NS_PER_S
 
 DECOMPRESSION_ERRORS: Final = (OSError, EOFError, lzma.LZMAError, zlib.error)

@@ -8,13 +8,13 @@ import time
 from pathlib import Path
 from typing import Final
 
+from pyxdp_gossip.agent.log.adapter import Logger
+from pyxdp_gossip.agent.problems import READY_FILE, READY_FILE_STAYS
 from pyxdp_gossip.api.status import (
     ProblemStatus,
 )
-from pyxdp_gossip.descriptors.atomic_file import write_atomically
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.log.adapter import Logger
-from pyxdp_gossip.problems import READY_FILE, READY_FILE_STAYS
+from pyxdp_gossip.linux.descriptors.atomic_file import write_atomically
 
 CODE: Final = READY_FILE.code
 

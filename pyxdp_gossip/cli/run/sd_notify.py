@@ -8,7 +8,7 @@ import socket
 import time
 from typing import Final
 
-from pyxdp_gossip.log.adapter import Logger
+from pyxdp_gossip.agent.log.adapter import Logger
 
 STATUS_INTERVAL_S: Final = 5.0
 SEND_TIMEOUT_S: Final = 1.0  # This limits the wait for a manager that does not read its socket.

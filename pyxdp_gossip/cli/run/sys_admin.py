@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from pyxdp_gossip.bpf import dispatcher, kfuncs
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
 from pyxdp_gossip.config.text_file import read_toml
 from pyxdp_gossip.errors import ConfigError, HostError
+from pyxdp_gossip.linux.bpf import dispatcher, kfuncs
 
 
 def drop_sys_admin(config: Path | None) -> bool:

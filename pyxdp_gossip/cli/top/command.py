@@ -8,9 +8,9 @@ from pathlib import Path
 
 import click
 
+from pyxdp_gossip.api.client import find_socket
 from pyxdp_gossip.cli.control import agent_options
 from pyxdp_gossip.cli.options import Duration
-from pyxdp_gossip.control.client import find_socket
 from pyxdp_gossip.errors import HostError
 
 

@@ -20,8 +20,8 @@ INTERVAL_MAX_NS: Final = 30 * NS_PER_S
 class ServingExchange:
     """Sends this host's report when it changes, and repeats it with exponential backoff.
 
-    A report with a `request` makes each member reply with its own. `announce/policy.py` explains
-    why a drain needs these replies.
+    A report with a `request` makes each member reply with its own. `agent/announce/policy.py`
+    explains why a drain needs these replies.
     """
 
     def __init__(self, context: Context, service_map: ServiceMap) -> None:

@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from pyxdp_gossip import RemoteNode
-from pyxdp_gossip.bpf.mounts import cgroup2_mount
+from pyxdp_gossip.linux.bpf.mounts import cgroup2_mount
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.namespaces import inside
 from pyxdp_gossip.popbox.processes import python_command

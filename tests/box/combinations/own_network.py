@@ -8,7 +8,7 @@ import threading
 from collections import Counter
 from typing import Final
 
-from pyxdp_gossip.bpf import tcx
+from pyxdp_gossip.linux.bpf import tcx
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import LEAVE
 from pyxdp_gossip.popbox.namespaces import inside

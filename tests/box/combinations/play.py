@@ -21,7 +21,7 @@ from collections import Counter
 from dataclasses import asdict, replace
 from typing import Final
 
-from pyxdp_gossip.dataplane.checks.host_settings import CHECKS
+from pyxdp_gossip.agent.dataplane.checks.host_settings import CHECKS
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.interrupts import interruptible

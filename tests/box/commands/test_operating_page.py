@@ -226,7 +226,7 @@ class Operator:
     def history_answer(self, code: str) -> None:
         """Asserts that the real output of `history` has the phrases of the page's example.
 
-        The phrases about a proxy's reset are tested in tests/unit/history/test_history.py.
+        The phrases about a proxy's reset are tested in tests/unit/agent/history/test_history.py.
         """
         shown, actual = (re.sub(r"[\d,.]+", "N", text) for text in (code, self.answer))
         for words in re.split(r"; |\n", shown):

@@ -8,8 +8,8 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from pyxdp_gossip.agent.dataplane.settings import SESSIONS_PER_BUCKET
 from pyxdp_gossip.agent.sessions.table_sizes import GROW_AT
-from pyxdp_gossip.dataplane.settings import SESSIONS_PER_BUCKET
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.popbox.crowd import Crowd
 from tests.box.host_maps import forwarding_program, program_id

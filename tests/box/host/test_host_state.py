@@ -12,7 +12,7 @@ from signal import SIGHUP, SIGUSR2
 
 import pytest
 
-from pyxdp_gossip.bpf import tcx
+from pyxdp_gossip.linux.bpf import tcx
 from pyxdp_gossip.popbox import names, proxy
 from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.host.hosts import segment_bytes, settings

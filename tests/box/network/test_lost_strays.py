@@ -37,7 +37,7 @@ def test_lost_strays_of_the_program_or_the_loop_are_reported(make_box: MakeBox) 
         wait_for(lambda: "way_from_1" in box.problems(2), "the report of host 1's loop")
         assert "the XDP program of host 2" in box.problems(1)["way_from_2"]["text"]
         assert "the AF_XDP loop of host 1" in box.problems(2)["way_from_1"]["text"]
-    # GRO would repair the link only on some kernels (pyxdp_gossip/drivers/README.md).
+    # GRO would repair the link only on some kernels (pyxdp_gossip/linux/drivers/README.md).
     box.run_in(router, ["sh", "-ec", box._observer.attach_to_hosts([2])])
     wait_for(lambda: not (box.problems(1) or box.problems(2)), "the end of both problems")
     pop.close()

@@ -11,8 +11,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from pyxdp_gossip.api.client import send_request
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.popbox.namespaces import inside

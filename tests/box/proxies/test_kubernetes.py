@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import yaml
 
-from pyxdp_gossip.bpf import mounts
+from pyxdp_gossip.linux.bpf import mounts
 from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.agents import to_toml
 from pyxdp_gossip.popbox.crowd import Crowd

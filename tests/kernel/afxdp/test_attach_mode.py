@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 import pyxdp_gossip as xg
-from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp import xsk_program
 from pyxdp_gossip.afxdp.umem import frame_capacity
-from pyxdp_gossip.bpf import libbpf, links
-from pyxdp_gossip.drivers.attach_mode import attach_in_best_mode
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import libbpf, links
+from pyxdp_gossip.linux.drivers.attach_mode import attach_in_best_mode
 from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import FAR, NEAR, Pair, give, make_pair, payload, receive, until
 

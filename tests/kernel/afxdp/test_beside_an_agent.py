@@ -12,7 +12,7 @@ from subprocess import PIPE, Popen
 import pytest
 
 import pyxdp_gossip as xg
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.api.client import send_request
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.example_programs import socket_in, start

@@ -15,13 +15,13 @@ from scapy.layers.inet import IP, TCP, UDP
 from scapy.layers.l2 import Ether
 
 import pyxdp_gossip as xg
-from pyxdp_gossip import netlink
 from pyxdp_gossip.addresses import packed16
 from pyxdp_gossip.afxdp.frame_filter import make_filter
 from pyxdp_gossip.afxdp.xsk_sockets import open_for_services
-from pyxdp_gossip.bpf import libbpf, mounts
-from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.forward.cookie import tunnel_cookie
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import libbpf, mounts
+from pyxdp_gossip.linux.bpf.libxdp import lib
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.waiting import wait_for

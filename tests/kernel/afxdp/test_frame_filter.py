@@ -15,9 +15,9 @@ from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6, IPv6ExtHdrDestOpt, IPv6
 from scapy.layers.l2 import ARP, Dot1AD, Dot1Q, Ether
 
 import pyxdp_gossip as xg
-from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.xsk_sockets import open_for_services
-from pyxdp_gossip.bpf import libbpf, links, mounts
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import libbpf, links, mounts
 from tests.kernel.example_programs import QUEUES, running, socket_in
 from tests.kernel.namespaces import Namespace, ping
 from tests.kernel.xsk_link import FAR, NEAR, Pair, make_pair, payload

@@ -15,8 +15,8 @@ import numpy
 import pytest
 
 import pyxdp_gossip as xg
-from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import links
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import links
 from tests.kernel.cases import full
 from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import FAR, NEAR, Pair, end, make_pair, number_of, payload, until

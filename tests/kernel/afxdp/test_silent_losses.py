@@ -14,9 +14,9 @@ from unittest import mock
 import pytest
 
 import pyxdp_gossip as xg
-from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import links
-from pyxdp_gossip.bpf.libxdp import lib
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import links
+from pyxdp_gossip.linux.bpf.libxdp import lib
 from tests.kernel.xsk_link import FAR, NEAR, make_pair, payload, until
 from tests.waiting import WAIT_TIMEOUT_S
 

@@ -178,7 +178,7 @@ def test_default_address_shares_its_port_with_no_later_socket(link, option, addr
 def test_worker_leaves_a_vip_to_its_reuseport_socket(link, monkeypatch, taken, has_diag):
     if not has_diag:
         refuse = Mock(side_effect=xg.HostError("no udp_diag"))
-        monkeypatch.setattr("pyxdp_gossip.netlink.listeners._query", refuse)
+        monkeypatch.setattr("pyxdp_gossip.linux.netlink.listeners._query", refuse)
     for vip in ("198.51.100.1", taken):
         add_vip(link, vip)
     family = socket.AF_INET6 if ":" in taken else socket.AF_INET

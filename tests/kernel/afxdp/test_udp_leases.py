@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scapy.layers.l2 import Ether
 
-from pyxdp_gossip.bpf import tcx
-from pyxdp_gossip.netlink import conntrack
+from pyxdp_gossip.linux.bpf import tcx
+from pyxdp_gossip.linux.netlink import conntrack
 from tests.kernel.afxdp import udp_link as net
 from tests.kernel.afxdp.udp_endpoint import Endpoint
 from tests.kernel.dataplane_fixture import own_namespaces

@@ -19,7 +19,7 @@ from scapy.layers.l2 import Ether
 
 import pyxdp_gossip as xg
 from pyxdp_gossip.afxdp import udp_socket
-from pyxdp_gossip.bpf import links, tcx
+from pyxdp_gossip.linux.bpf import links, tcx
 from tests.kernel.example_programs import EXAMPLES, running
 from tests.kernel.xsk_link import FAR, NEAR, make_pair
 from tests.waiting import WAIT_TIMEOUT_S, wait_for

@@ -13,16 +13,16 @@ from ipaddress import ip_address
 
 import pytest
 
-from pyxdp_gossip import netlink
+from pyxdp_gossip.agent.dataplane.checks.default_route import LINKS_MAX
 from pyxdp_gossip.agent.health.health import Health
-from pyxdp_gossip.dataplane.checks.default_route import LINKS_MAX
-from pyxdp_gossip.netlink import nat_rules
-from pyxdp_gossip.netlink.interfaces import RTM_GETLINK
-from pyxdp_gossip.netlink.listeners import listener_devices
-from pyxdp_gossip.netlink.nat_rules import CHAINS_MAX, GETCHAIN, dnat_rules, has_dnat_rules
-from pyxdp_gossip.netlink.routes import default_route
-from pyxdp_gossip.netlink.sock_diag import PORT_RANGES_MAX
-from pyxdp_gossip.netlink.socket import HEADER, NetlinkSocket
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.netlink import nat_rules
+from pyxdp_gossip.linux.netlink.interfaces import RTM_GETLINK
+from pyxdp_gossip.linux.netlink.listeners import listener_devices
+from pyxdp_gossip.linux.netlink.nat_rules import CHAINS_MAX, GETCHAIN, dnat_rules, has_dnat_rules
+from pyxdp_gossip.linux.netlink.routes import default_route
+from pyxdp_gossip.linux.netlink.sock_diag import PORT_RANGES_MAX
+from pyxdp_gossip.linux.netlink.socket import HEADER, NetlinkSocket
 from tests import crowding
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE, AgentHost

@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
+from pyxdp_gossip.agent.dataplane.checks.host_settings import Setup, offloads
+from pyxdp_gossip.agent.dataplane.uplink import Uplink
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.checks.host_settings import Setup, offloads
-from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.session import Service
 from tests.kernel.namespaces import Namespace
 

@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.api.client import send_request
 from tests.kernel import nodes
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.nodes import Pair

@@ -90,9 +90,9 @@ def test_reload_with_a_refused_service_changes_nothing(node):
 @pytest.mark.parametrize(
     "request_of_kernel",
     [
-        "dataplane.dataplane.Dataplane.prepare_services",
-        "agent.serving.announcing.routes_of",
-        "announce.announcer.sorted_routes",
+        "agent.dataplane.dataplane.Dataplane.prepare_services",
+        "agent.proxy_state.announcing.routes_of",
+        "agent.announce.announcer.sorted_routes",
     ],
 )
 def test_reload_that_the_kernel_refuses_changes_nothing(node, request_of_kernel):
@@ -138,7 +138,9 @@ def test_failed_withdrawal_is_reported_and_the_next_reload_repeats_it(shared, no
     node._runner.reload(changed(node.config))
     wait_for(is_announced, "the route")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("pyxdp_gossip.announce.routes.remove_route", Mock(side_effect=HostError("")))
+        patch.setattr(
+            "pyxdp_gossip.agent.announce.routes.remove_route", Mock(side_effect=HostError(""))
+        )
         with pytest.raises(HostError, match="settings were applied, but table 88"):
             node._runner.reload(node.config)
     assert is_announced()

@@ -6,14 +6,14 @@ from __future__ import annotations
 import os
 import sys
 
-from pyxdp_gossip.bpf.mounts import cgroup2_mount
+from pyxdp_gossip.linux.bpf.mounts import cgroup2_mount
 from pyxdp_gossip.popbox import cgroups
 from tests.kernel.namespaces import command
 
 # The files are only listed, because the memory controller may be bound to cgroup v1 here.
 LIST_FILES = """
 import pathlib, sys
-from pyxdp_gossip.dataplane.maps.table_memory import _limit_files
+from pyxdp_gossip.agent.dataplane.maps.table_memory import _limit_files
 print(*_limit_files(pathlib.Path(sys.argv[1]), pathlib.Path("/proc/self/cgroup").read_text()))
 """
 

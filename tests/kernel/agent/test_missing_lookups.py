@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
+from pyxdp_gossip.api.client import send_request
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
-from pyxdp_gossip.control.client import send_request
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, agent_host
 from tests.kernel.host_commands import lines
 from tests.kernel.namespaces import Namespace
@@ -29,7 +29,7 @@ VIP = "198.51.100.1"
 # Runs the command as on a kernel whose nf_conntrack is a module that is not loaded.
 PRELUDE = """
 import runpy, sys
-from pyxdp_gossip.bpf import kfuncs
+from pyxdp_gossip.linux.bpf import kfuncs
 use = kfuncs._use
 kfuncs._use = lambda names, btf, *rest: use(names, names != kfuncs.CONNTRACK and btf, *rest)
 sys.argv = sys.argv[sys.argv.index("pyxdp_gossip"):]

@@ -14,7 +14,7 @@ from typing import Final
 
 import pytest
 
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.api.client import send_request
 from pyxdp_gossip.errors import HostError
 from tests.kernel.agent_host import EVERYTHING, WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.agent_settings import UNIT_CAPABILITIES

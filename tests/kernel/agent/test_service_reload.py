@@ -8,10 +8,10 @@ import subprocess
 
 import pytest
 
+from pyxdp_gossip.agent.dataplane.maps.pins import pinned_map
+from pyxdp_gossip.agent.dataplane.maps.services import read_services
+from pyxdp_gossip.api.client import send_request
 from pyxdp_gossip.cli.status_view import format_status
-from pyxdp_gossip.control.client import send_request
-from pyxdp_gossip.dataplane.maps.pins import pinned_map
-from pyxdp_gossip.dataplane.maps.services import read_services
 from pyxdp_gossip.forward.forwarder import unpack_services
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.agent_settings import NEW, configure

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.api.client import send_request
 from tests.kernel.agent_settings import status
 from tests.waiting import wait_for
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from pyxdp_gossip.api.client import send_request
 from pyxdp_gossip.cli.status_view import format_status
-from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.errors import HostError
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.agent_settings import UNIT_CAPABILITIES, status

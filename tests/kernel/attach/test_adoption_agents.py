@@ -9,9 +9,9 @@ from collections.abc import Callable
 
 import pytest
 
-from pyxdp_gossip.bpf import mounts
-from pyxdp_gossip.dataplane.maps.pins import FolderLock
+from pyxdp_gossip.agent.dataplane.maps.pins import FolderLock
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.linux.bpf import mounts
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.namespaces import Namespace
 

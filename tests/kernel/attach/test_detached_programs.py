@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from pyxdp_gossip import netlink
-from pyxdp_gossip.control.client import send_request
-from pyxdp_gossip.dataplane.programs import tc
+from pyxdp_gossip.agent.dataplane.programs import tc
+from pyxdp_gossip.api.client import send_request
+from pyxdp_gossip.linux import netlink
 from tests.kernel.agent_host import DEVICE, EVERYTHING, AgentHost
 from tests.kernel.cases import full
 from tests.kernel.host_commands import detach

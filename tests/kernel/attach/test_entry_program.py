@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from pyxdp_gossip.bpf import libbpf, mounts
-from pyxdp_gossip.bpf.libbpf import BpfObject
-from pyxdp_gossip.bpf.libxdp import lib
-from pyxdp_gossip.bpf.links import PinnedLink
-from pyxdp_gossip.dataplane.detach import detach_all
-from pyxdp_gossip.dataplane.programs.entry import array_pins
+from pyxdp_gossip.agent.dataplane.detach import detach_all
+from pyxdp_gossip.agent.dataplane.programs.entry import array_pins
 from pyxdp_gossip.errors import KernelError
+from pyxdp_gossip.linux.bpf import libbpf, mounts
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
+from pyxdp_gossip.linux.bpf.libxdp import lib
+from pyxdp_gossip.linux.bpf.links import PinnedLink
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.world import State
 from tests.kernel.called_program import called_program

@@ -8,8 +8,8 @@ import re
 
 import pytest
 
-from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.errors import KernelError
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
 from tests.kernel.agent_host import AgentHost
 from tests.kernel.host_commands import lines
 from tests.kernel.unprivileged import run_without
@@ -17,7 +17,7 @@ from tests.kernel.unprivileged import run_without
 pytestmark = pytest.mark.slow
 
 LOAD = """
-from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
 from pyxdp_gossip.errors import KernelError
 try:
     BpfObject("redirect", max_entries={"sessions4": 2, "sessions6": 2})

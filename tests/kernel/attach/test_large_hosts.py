@@ -12,8 +12,8 @@ import pytest
 import yaml
 
 from bench.host.memory import map_bytes
-from pyxdp_gossip.bpf import libbpf
-from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.linux.bpf import libbpf
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.waiting import wait_for
 from tools.paths import ROOT

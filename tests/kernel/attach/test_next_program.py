@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from pyxdp_gossip.bpf import mounts
+from pyxdp_gossip.linux.bpf import mounts
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.cases import full
 from tests.kernel.namespaces import Namespace, command

@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from pyxdp_gossip.bpf import dispatcher
+from pyxdp_gossip.linux.bpf import dispatcher
 from tests.kernel.agent_host import AgentHost
 
 

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink.tc_filter import Filter
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.netlink.tc_filter import Filter
 from tests.kernel.others_program import BPF_PROG_TYPE_SCHED_CLS, OTHERS
 
 TC_ACT_UNSPEC = -1

@@ -4,7 +4,7 @@
 import pytest
 
 from pyxdp_gossip.afxdp import tx_headroom
-from pyxdp_gossip.bpf.libxdp import lib
+from pyxdp_gossip.linux.bpf.libxdp import lib
 from tests.kernel.dataplane_fixture import host_under_test
 
 

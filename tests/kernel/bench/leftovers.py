@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from bench.harness.world import PIN_ROOT, RUN_ROOT, names_in
-from pyxdp_gossip.bpf import mounts
+from pyxdp_gossip.linux.bpf import mounts
 from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 
 

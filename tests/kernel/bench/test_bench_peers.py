@@ -18,8 +18,8 @@ from bench.gossip import figures as gossip_figures
 from bench.harness.world import World, names_in
 from bench.veth import forward, kernel_vxlan, rounds, sweep
 from pyxdp_gossip._native import XskLoop
-from pyxdp_gossip.dataplane.loops import loop_threads, xsk_loops
-from pyxdp_gossip.dataplane.loops.loop_socket import LoopSocket
+from pyxdp_gossip.agent.dataplane.loops import loop_threads, xsk_loops
+from pyxdp_gossip.agent.dataplane.loops.loop_socket import LoopSocket
 from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 from tests.kernel.cases import only
 

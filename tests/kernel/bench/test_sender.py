@@ -18,8 +18,8 @@ from bench.harness.world import World
 from bench.veth import sender
 from bench.veth.link import FIRST_CLIENT, HOST, HOST_DEVICE, SENDER, SENDER_DEVICE, make_frame
 from bench.veth.sender import LIVE, XSK, Sender
-from pyxdp_gossip.bpf import libbpf
-from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.linux.bpf import libbpf
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
 from tests.waiting import WAIT_TIMEOUT_S
 
 QUEUES = 2

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from pyxdp_gossip.control.client import read_status
+from pyxdp_gossip.api.client import read_status
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.cases import full

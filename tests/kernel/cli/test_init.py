@@ -18,7 +18,7 @@ from click.testing import CliRunner
 
 from pyxdp_gossip.cli.init import init_command
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.drivers import quirks
+from pyxdp_gossip.linux.drivers import quirks
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.host_commands import doctor, init, lines
 from tests.kernel.namespaces import Namespace, connect

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from pyxdp_gossip.dataplane.loops import loop_socket
+from pyxdp_gossip.agent.dataplane.loops import loop_socket
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.world import OWN_MAC, PEER, State
 from tests.kernel.golden_link import ROWS, Link, linked, send

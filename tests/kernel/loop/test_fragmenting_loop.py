@@ -12,7 +12,7 @@ import pytest
 from scapy.layers.inet import IP, defragment
 from scapy.packet import Raw
 
-from pyxdp_gossip.dataplane.live_tables import live_snapshot
+from pyxdp_gossip.agent.dataplane.live_tables import live_snapshot
 from pyxdp_gossip.forward.explanation import Explanation
 from tests.golden.formats import FLAVOURS, Flavour, flavoured_world
 from tests.golden.fragmenting import fragmented_rows

@@ -16,14 +16,14 @@ from typing import Any, Final
 
 import pytest
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.xsk import XskSocket
 from pyxdp_gossip.afxdp.xsk_binding import address_of
-from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.loops import xsk_loops
-from pyxdp_gossip.dataplane.loops.loop_socket import SocketPlan, frames_per_queue
-from pyxdp_gossip.dataplane.loops.xsk_loops import NoLoop, plan_for
-from pyxdp_gossip.drivers import zero_copy
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.loops import xsk_loops
+from pyxdp_gossip.agent.dataplane.loops.loop_socket import SocketPlan, frames_per_queue
+from pyxdp_gossip.agent.dataplane.loops.xsk_loops import NoLoop, plan_for
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.drivers import zero_copy
 from tests.golden.world import OWN_MAC
 from tests.kernel.dataplane_fixture import (
     DEVICE,

@@ -13,13 +13,13 @@ import pytest
 from pyxdp_gossip._native import XskLoop
 from pyxdp_gossip.afxdp.umem import Umem
 from pyxdp_gossip.afxdp.xsk import XskSocket
-from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
-from pyxdp_gossip.dataplane.loops import xsk_loops
-from pyxdp_gossip.dataplane.loops.loop_socket import FRAMES_PER_QUEUE, SocketPlan
-from pyxdp_gossip.dataplane.loops.loop_threads import LoopThreads
-from pyxdp_gossip.descriptors.closer import Closer
+from pyxdp_gossip.agent.dataplane.loops import xsk_loops
+from pyxdp_gossip.agent.dataplane.loops.loop_socket import FRAMES_PER_QUEUE, SocketPlan
+from pyxdp_gossip.agent.dataplane.loops.loop_threads import LoopThreads
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.stats import VERDICTS
+from pyxdp_gossip.linux.bpf.libbpf import BpfMap, BpfObject
+from pyxdp_gossip.linux.descriptors.closer import Closer
 from tests.golden.world import OWN_MAC
 from tests.kernel.cases import full
 from tests.kernel.loop.loop_site import STRAY

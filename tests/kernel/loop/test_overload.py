@@ -36,10 +36,10 @@ from bench.veth.link import (
 )
 from bench.veth.sender import XSK, Sender, send_method
 from pyxdp_gossip._native import QUEUE_BYTES, QueueStruct
-from pyxdp_gossip.bpf.libbpf import BpfObject, possible_cpus
-from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
 from pyxdp_gossip.forward.encapsulation import ETH_LEN, overhead
 from pyxdp_gossip.forward.stats import NAMES, VERDICTS, Statistics
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject, possible_cpus
 from tests.kernel.cases import full
 from tests.waiting import wait_for
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import struct
 
-from pyxdp_gossip.forward.control_messages import Echo
+from pyxdp_gossip.agent.formats.control_messages import Echo
 from tests.golden.tunnel import CONTROL, COOKIES, PATH, gue, outer, probe_rows
 from tests.kernel.golden_link import linked
 

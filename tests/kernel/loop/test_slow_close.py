@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from pyxdp_gossip import Node, XskSockets
-from pyxdp_gossip.dataplane.loops.loop_socket import LoopSocket
+from pyxdp_gossip.agent.dataplane.loops.loop_socket import LoopSocket
 from tests.kernel.agent_host import DEVICE
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 

@@ -7,7 +7,7 @@ import pytest
 from scapy.layers.inet import IP
 from scapy.packet import Raw
 
-from pyxdp_gossip.bpf.kernel_release import running_release
+from pyxdp_gossip.linux.bpf.kernel_release import running_release
 from tests.golden.fragmenting import fragmented_rows
 from tests.golden.packets import ethernet, ip, udp
 from tests.golden.world import State

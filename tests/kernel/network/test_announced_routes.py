@@ -18,14 +18,14 @@ from typing import Any
 import pytest
 
 from pyxdp_gossip.addresses import Address
-from pyxdp_gossip.announce import checker
-from pyxdp_gossip.announce.announcer import Announcer
-from pyxdp_gossip.announce.facts import Facts, ServiceFacts
-from pyxdp_gossip.announce.health_check import run_check
-from pyxdp_gossip.announce.policy import Decision, decide
-from pyxdp_gossip.announce.routes import reconcile, withdraw_all
+from pyxdp_gossip.agent.announce.announcer import Announcer
+from pyxdp_gossip.agent.announce.checks import checker
+from pyxdp_gossip.agent.announce.checks.health_check import run_check
+from pyxdp_gossip.agent.announce.facts import Facts, ServiceFacts
+from pyxdp_gossip.agent.announce.policy import Decision, decide
+from pyxdp_gossip.agent.announce.routes import reconcile, withdraw_all
 from pyxdp_gossip.config.announce import AnnounceConfig, Target, parse_url
-from pyxdp_gossip.netlink.table_routes import routes_of
+from pyxdp_gossip.linux.netlink.table_routes import routes_of
 from pyxdp_gossip.popbox.certificate import write_certificate
 from pyxdp_gossip.session import Service
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost

@@ -8,11 +8,11 @@ from dataclasses import replace
 
 import pytest
 
-from pyxdp_gossip.dataplane.checks.host_settings import CHECKS, Setup
+from pyxdp_gossip.agent.dataplane.checks.host_settings import CHECKS, Setup
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink import nat_rules
-from pyxdp_gossip.netlink.nat_rules import CHAINS_MAX, PARSED_MAX, RULES_MAX, dnat_scope
-from pyxdp_gossip.netlink.socket import NetlinkError
+from pyxdp_gossip.linux.netlink import nat_rules
+from pyxdp_gossip.linux.netlink.nat_rules import CHAINS_MAX, PARSED_MAX, RULES_MAX, dnat_scope
+from pyxdp_gossip.linux.netlink.socket import NetlinkError
 from pyxdp_gossip.session import Service
 from tests import crowding
 

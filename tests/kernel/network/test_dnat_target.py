@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip.addresses import format_endpoint
-from pyxdp_gossip.netlink.dnat_target import DnatTargets
+from pyxdp_gossip.linux.netlink.dnat_target import DnatTargets
 from pyxdp_gossip.session import Service
 from tests.kernel.namespaces import Namespace
 

@@ -9,8 +9,8 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.linux import netlink
 from tests.kernel.namespaces import Namespace
 
 GROUP = IPv4Address("239.192.7.2")

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.api.client import send_request
 from pyxdp_gossip.errors import HostError
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.cases import full

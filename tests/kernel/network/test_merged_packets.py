@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.health.host_checks import merging_devices
+from pyxdp_gossip.linux import netlink
 from tests.kernel.namespaces import Namespace
 
 MakeNamespace = Callable[[str], Namespace]

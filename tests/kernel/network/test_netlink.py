@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink.messages import (
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.netlink.messages import (
     NDA_DST,
     NDA_FLAGS_EXT,
     NDA_LLADDR,
@@ -26,9 +26,9 @@ from pyxdp_gossip.netlink.messages import (
     build_request,
     u32,
 )
-from pyxdp_gossip.netlink.monitor import EVERYTHING, RTM_NEWNEIGH
-from pyxdp_gossip.netlink.route_messages import neighbour_request, parse_neighbour
-from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NLM_F_ACK, NLM_F_CREATE, NetlinkSocket
+from pyxdp_gossip.linux.netlink.monitor import EVERYTHING, RTM_NEWNEIGH
+from pyxdp_gossip.linux.netlink.route_messages import neighbour_request, parse_neighbour
+from pyxdp_gossip.linux.netlink.socket import NETLINK_ROUTE, NLM_F_ACK, NLM_F_CREATE, NetlinkSocket
 from tests.descriptors import descriptors
 from tests.waiting import WAIT_TIMEOUT_MS, WAIT_TIMEOUT_S, wait_for
 
@@ -449,7 +449,7 @@ def test_overflow_is_reported_as_everything_changed(
 def test_known_neighbour_counts_as_new_after_the_cache_overflows(
     pair: Pair, follower: netlink.NetlinkMonitor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyxdp_gossip.netlink.monitor.NEIGHBOURS_MAX", 2)
+    monkeypatch.setattr("pyxdp_gossip.linux.netlink.monitor.NEIGHBOURS_MAX", 2)
     for namespace, device in ((pair.a, "a0"), (pair.b, "b0")):
         namespace.exec(f"sysctl -qw net.ipv6.conf.{device}.disable_ipv6=1")
     follower.drain()
@@ -507,9 +507,9 @@ def test_group_on_a_missing_interface_is_refused_and_left_silently(pair: Pair) -
 UNPRIVILEGED = """
 import os, sys
 from ipaddress import IPv4Address
-from pyxdp_gossip import netlink
+from pyxdp_gossip.linux import netlink
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink.tc_filter import Filter
+from pyxdp_gossip.linux.netlink.tc_filter import Filter
 os.setgid(65534); os.setuid(65534)
 for call in (
     lambda: netlink.join_group_address(1, IPv4Address("239.192.7.2")),

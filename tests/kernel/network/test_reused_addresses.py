@@ -9,8 +9,8 @@ from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Ether
 
 from pyxdp_gossip.addresses import packed16
+from pyxdp_gossip.agent.formats.control_messages import path_payload
 from pyxdp_gossip.agent.network import routing
-from pyxdp_gossip.forward.control_messages import path_payload
 from pyxdp_gossip.forward.cookie import tunnel_cookie
 from tests.golden.world import OWN_ADDRESS, OWN_MAC, TUNNEL_PORT
 from tests.kernel.network import routed_underlay

@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 
 import pyxdp_gossip as xg
+from pyxdp_gossip.api import client
+from pyxdp_gossip.api.client import AgentError, readers_socket, send_request
 from pyxdp_gossip.cli.doctor import host as doctor_host
 from pyxdp_gossip.cli.doctor import network as doctor_network
 from pyxdp_gossip.cli.doctor.checks import build_context
-from pyxdp_gossip.control import client
-from pyxdp_gossip.control.client import AgentError, readers_socket, send_request
 from tests.kernel.commands import run_command
 from tests.kernel.nodes import QUIC4
 from tests.waiting import WAIT_TIMEOUT_S, wait_for

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import links
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import links
 from tests.kernel import nodes
 from tests.kernel.cases import full
 from tests.kernel.example_programs import (

@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 
 from pyxdp_gossip import Session
+from pyxdp_gossip.agent.control import handlers
 from pyxdp_gossip.agent.sessions import lookup
 from pyxdp_gossip.api.sessions import Found
-from pyxdp_gossip.control import handlers
 from tests.kernel import nodes
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 

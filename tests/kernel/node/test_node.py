@@ -17,9 +17,9 @@ import pytest
 
 from pyxdp_gossip import Config, HostError, Session
 from pyxdp_gossip.agent.agent import Agent
+from pyxdp_gossip.agent.dataplane.attachments import Attachments
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
 from pyxdp_gossip.agent.thread import AgentThread
-from pyxdp_gossip.dataplane.attachments import Attachments
-from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.gossip.events import MemberChanged, MemberState, Synced
 from pyxdp_gossip.gossip.wire.header import FLAG_PLAIN, HEADER, DatagramType
 from tests.kernel import nodes

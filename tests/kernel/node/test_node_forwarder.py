@@ -12,7 +12,7 @@ from scapy.layers.inet import ICMP, IP, TCP
 from scapy.layers.l2 import Ether
 
 import pyxdp_gossip as xg
-from pyxdp_gossip import netlink
+from pyxdp_gossip.linux import netlink
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S
 from tests.kernel.nodes import both, running, wait_for_state

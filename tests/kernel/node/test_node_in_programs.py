@@ -17,7 +17,7 @@ import pytest
 
 from pyxdp_gossip import Config, HostError, MemberState, Node
 from pyxdp_gossip.agent import thread
-from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.agent.dataplane.dataplane import Dataplane
 from pyxdp_gossip.popbox.agents import LEAVE
 from tests.kernel import nodes
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost

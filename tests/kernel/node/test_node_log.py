@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from pyxdp_gossip.dataplane.runtime.reports import ProgramReports
+from pyxdp_gossip.agent.dataplane.runtime.reports import ProgramReports
 from pyxdp_gossip.errors import HostError
 from tests.kernel import nodes
 from tests.kernel.agent_host import AgentHost
@@ -73,7 +73,7 @@ FAILING = """
 import asyncio, contextlib, sys
 import pyxdp_gossip as xg
 from pyxdp_gossip.agent.agent import Agent
-from pyxdp_gossip.control.handlers import RequestHandlers
+from pyxdp_gossip.agent.control.handlers import RequestHandlers
 
 def fail(agent):
     raise OSError("it broke")

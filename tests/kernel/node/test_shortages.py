@@ -11,11 +11,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from pyxdp_gossip import HostError, MemberState, Node, netlink
+from pyxdp_gossip import HostError, MemberState, Node
+from pyxdp_gossip.agent.dataplane.maps.table_memory import memory_limit
 from pyxdp_gossip.agent.runtime import housekeeping
-from pyxdp_gossip.bpf import dispatcher
-from pyxdp_gossip.dataplane.maps.table_memory import memory_limit
-from pyxdp_gossip.netlink import conntrack, flood_group
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import dispatcher
+from pyxdp_gossip.linux.netlink import conntrack, flood_group
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.namespaces import command, ping

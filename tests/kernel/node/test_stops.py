@@ -12,7 +12,7 @@ from signal import SIGHUP, SIGINT, SIGTERM, Signals
 import pytest
 
 from pyxdp_gossip import MemberState, RemoteNode
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.api.client import send_request
 from tests.kernel import nodes
 from tests.kernel.agent_host import EVERYTHING, WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.commands import run_command

@@ -21,14 +21,14 @@ sdist = source_distribution.sdist
 PROGRAMS = (
     "redirect", "sessions", "observer", "xsk_all", "sent_resets", "dispatcher_entry", "link_entry",
 )  # fmt: skip
-OBJECTS = {f"pyxdp_gossip/bpf/{name}.bpf.o" for name in PROGRAMS}
+OBJECTS = {f"pyxdp_gossip/linux/bpf/{name}.bpf.o" for name in PROGRAMS}
 
 
 # This script checks that the installed package is imported, and that its BPF objects load.
 USE = """
 import sys, pyxdp_gossip
 from pyxdp_gossip import cli
-from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
 assert pyxdp_gossip.__file__.startswith(sys.argv[1]), pyxdp_gossip.__file__
 for name in ("redirect", "sessions", "observer"):
     BpfObject(name).close()

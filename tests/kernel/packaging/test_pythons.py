@@ -30,11 +30,11 @@ from tests.kernel.namespaces import Namespace
 from tests.kernel.packaging import source_distribution
 from tests.kernel.xsk_link import make_pair
 from tools.environment import for_downloads
+from tools.paths import ROOT
 
 hosts = nodes.hosts
 sdist = source_distribution.sdist
 VERSIONS = deb.PYTHONS
-START = "from pyxdp_gossip.__main__ import main; main()"
 
 
 def interpreter(version: str) -> str | None:
@@ -94,8 +94,9 @@ def test_one_debian_package_runs_with_each_python(sdist: Path, tmp_path: Path) -
     (built,) = tmp_path.glob("*-cp311-abi3-linux_x86_64.whl")
     wheel = built.rename(tmp_path / built.name.replace("linux", "manylinux_2_17"))
     deb.install(wheel, 17, "x86_64", tmp_path / "package")
-    start = f"import sys; sys.path.insert(0, {str(tmp_path / 'package')!r}); " + START
+    paths = [str(tmp_path / "package"), str(ROOT)]  # The checkout has the simulator.
+    start = f"import sys; sys.path[:0] = {paths!r}; from tools.sim.__main__ import main; main()"
     pythons = [path for version in deb.PYTHONS if (path := interpreter(version))]
     assert len(pythons) > 1, "only one Python here"
     for python in pythons:
-        subprocess.run([python, "-I", "-c", start, "sim", "--hosts", "3"], cwd="/", check=True)
+        subprocess.run([python, "-I", "-c", start, "--hosts", "3"], cwd="/", check=True)

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import socket
 
-from pyxdp_gossip.netlink.conntrack import DESTROYED, NETLINK_NETFILTER
-from pyxdp_gossip.netlink.socket import HEADER, NLM_F_ACK, NLM_F_REQUEST, NetlinkSocket
+from pyxdp_gossip.linux.netlink.conntrack import DESTROYED, NETLINK_NETFILTER
+from pyxdp_gossip.linux.netlink.socket import HEADER, NLM_F_ACK, NLM_F_REQUEST, NetlinkSocket
 
 
 def flush_conntrack() -> None:

@@ -17,10 +17,10 @@ import pytest
 from pyxdp_gossip._native import LINGER
 from pyxdp_gossip.agent.sessions.nat import NatSessions
 from pyxdp_gossip.event_records import KernelView
-from pyxdp_gossip.netlink import conntrack, has_dnat_rules
-from pyxdp_gossip.netlink.conntrack import ConntrackListener, tracked_connections
-from pyxdp_gossip.netlink.nat_rules import may_have_kube_proxy
-from pyxdp_gossip.netlink.socket_buffers import set_buffers
+from pyxdp_gossip.linux.netlink import conntrack, has_dnat_rules
+from pyxdp_gossip.linux.netlink.conntrack import ConntrackListener, tracked_connections
+from pyxdp_gossip.linux.netlink.nat_rules import may_have_kube_proxy
+from pyxdp_gossip.linux.netlink.socket_buffers import set_buffers
 from tests.golden.world import CLIENTS, OWN_HOST, PEER, PORT, VIPS
 from tests.kernel.dataplane_fixture import (
     TCP_SLOTS,

@@ -8,7 +8,7 @@ import itertools
 import pytest
 from scapy.packet import Raw
 
-from pyxdp_gossip.dataplane.maps.forwarded_clients import recently_forwarded
+from pyxdp_gossip.agent.dataplane.maps.forwarded_clients import recently_forwarded
 from pyxdp_gossip.event_records import each_key
 from pyxdp_gossip.units import NS_PER_S
 from tests.golden.packets import ethernet, ip, tcp

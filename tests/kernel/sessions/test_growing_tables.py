@@ -10,13 +10,13 @@ import pytest
 
 from pyxdp_gossip._native import buckets_for
 from pyxdp_gossip.agent.context import AgentContext
+from pyxdp_gossip.agent.dataplane import table_growth
+from pyxdp_gossip.agent.dataplane.maps import udp_maps
+from pyxdp_gossip.agent.dataplane.maps.pins import remove_maps
+from pyxdp_gossip.agent.log.adapter import ErrorThrottle, log_of
 from pyxdp_gossip.agent.sessions.table_sizes import HEADROOM, RETRY_NS, TableSizes
-from pyxdp_gossip.bpf.libbpf import lru_size, possible_cpus
 from pyxdp_gossip.config.config import TableConfig
-from pyxdp_gossip.dataplane import table_growth
-from pyxdp_gossip.dataplane.maps import udp_maps
-from pyxdp_gossip.dataplane.maps.pins import remove_maps
-from pyxdp_gossip.log.adapter import ErrorThrottle, log_of
+from pyxdp_gossip.linux.bpf.libbpf import lru_size, possible_cpus
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.world import CLIENTS, PEER, State, session_key
 from tests.kernel.called_program import called_program, link_ids

@@ -25,11 +25,11 @@ from pyxdp_gossip.agent.sessions.event_reader import EVENTS_PER_READ
 from pyxdp_gossip.agent.sessions.resync import INTERVAL_NS, STEP_NS
 from pyxdp_gossip.agent.sessions.sessions import SessionSources
 from pyxdp_gossip.agent.sessions.udp import UdpSessions
-from pyxdp_gossip.bpf.libbpf import possible_cpus
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import OPEN_KINDS, EventKind, KernelView
 from pyxdp_gossip.forward.stats import NAMES
 from pyxdp_gossip.gossip.events import IncomingEvent, Misdirected, Misses, SocketEvents
+from pyxdp_gossip.linux.bpf.libbpf import possible_cpus
 from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_S
 from tests.golden.world import CLIENTS, OWN_HOST, PEER, PORT, VIPS

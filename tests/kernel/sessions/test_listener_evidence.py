@@ -10,8 +10,8 @@ from ipaddress import ip_address
 
 import pytest
 
-from pyxdp_gossip.agent.serving.evidence import Server
-from pyxdp_gossip.announce.shared_checks import SEPARATE_MAX, SharedChecks
+from pyxdp_gossip.agent.announce.checks.shared_checks import SEPARATE_MAX, SharedChecks
+from pyxdp_gossip.agent.proxy_state.evidence import Server
 from pyxdp_gossip.config.announce import AnnounceConfig
 from pyxdp_gossip.session import Service
 from tests.kernel.namespaces import Namespace

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from pyxdp_gossip.dataplane.maps.outcomes import AGENT_RESETS, FIELDS
+from pyxdp_gossip.agent.dataplane.maps.outcomes import AGENT_RESETS, FIELDS
 from tests.kernel.dataplane_fixture import HostUnderTest
 
 SLOT = 1

@@ -10,7 +10,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from pyxdp_gossip.netlink.tcp_info import tcp_info
+from pyxdp_gossip.linux.netlink.tcp_info import tcp_info
 from pyxdp_gossip.session import Service
 from tests.kernel.namespaces import Namespace
 from tests.waiting import wait_for

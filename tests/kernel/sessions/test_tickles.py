@@ -19,7 +19,7 @@ from pyxdp_gossip._native import pack_key4, pack_key6
 from pyxdp_gossip.agent.reset.packets import ClientPackets
 from pyxdp_gossip.event_records import EventKind, EventRecord, record_of_key
 from pyxdp_gossip.forward.forwarder import pack_services
-from pyxdp_gossip.netlink.socket_buffers import set_buffers
+from pyxdp_gossip.linux.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.session import Service
 from tests.kernel.live_connection import numbers, set_initial_sequence_number
 from tests.kernel.namespaces import Namespace, connect

@@ -12,7 +12,7 @@ from typing import Final
 import pytest
 
 from pyxdp_gossip._native import SERVICE_SLOTS
-from pyxdp_gossip.dataplane.maps import udp_maps
+from pyxdp_gossip.agent.dataplane.maps import udp_maps
 from pyxdp_gossip.event_records import KernelView
 from pyxdp_gossip.session import Sessions
 from tests.golden.quic import HANDSHAKE, INITIAL, RETRY, V1, V2, ZERO_RTT, long

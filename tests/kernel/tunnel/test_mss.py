@@ -15,7 +15,7 @@ import pytest
 from scapy.layers.inet import IP, TCP
 from scapy.layers.l2 import Ether
 
-from pyxdp_gossip.bpf.libbpf import run_program
+from pyxdp_gossip.linux.bpf.libbpf import run_program
 from tests.golden.world import CLIENTS, PORT, VIPS
 from tests.kernel.cases import IPV4_SUFFICES, IPV6_SUFFICES, full
 from tests.kernel.dataplane_fixture import LINK_MTU, OUTSIDE, Pair, host_under_test

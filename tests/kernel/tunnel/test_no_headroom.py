@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 from scapy.layers.l2 import Dot1Q
 
-from pyxdp_gossip.dataplane.runtime import program_config
+from pyxdp_gossip.agent.dataplane.runtime import program_config
 from tests import bpf_builds, c_programs
 from tests.golden.cutting import cut_rows
 from tests.golden.fragmenting import fragmented_rows
@@ -28,7 +28,7 @@ from tests.kernel.golden_link import (
 )
 from tests.kernel.xdp.odd_buffers import META_MAX, run_with_layout
 from tests.model.data_path import run
-from tests.unit.dataplane.driver_tables import rows_of
+from tests.unit.linux.driver_tables import rows_of
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow

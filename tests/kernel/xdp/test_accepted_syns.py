@@ -7,9 +7,9 @@ import os
 import threading
 from queue import Queue
 
-from pyxdp_gossip.bpf.libbpf import run_program
-from pyxdp_gossip.dataplane.maps.lost_clients import LostClientMaps
+from pyxdp_gossip.agent.dataplane.maps.lost_clients import LostClientMaps
 from pyxdp_gossip.event_records import session_key
+from pyxdp_gossip.linux.bpf.libbpf import run_program
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.tunnel import FLOOD_MARK, tunnelled
 from tests.golden.world import CLIENTS, PEER, State

@@ -12,8 +12,8 @@ import pytest
 from scapy.packet import Raw
 
 from pyxdp_gossip._native import RESET
-from pyxdp_gossip.bpf.libbpf import BpfObject, run_program
 from pyxdp_gossip.forward.stats import VERDICTS
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject, run_program
 from tests import bpf_builds, c_programs
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.world import CLIENTS, PEER, VLAN_PEER, State

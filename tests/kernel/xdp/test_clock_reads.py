@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from pyxdp_gossip.bpf.libbpf import OBJECT_DIR
+from pyxdp_gossip.linux.bpf.libbpf import OBJECT_DIR
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.world import State
 from tests.kernel.bpf_clock import CALLS, NO_OPS, code_sections

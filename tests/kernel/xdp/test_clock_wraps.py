@@ -10,8 +10,8 @@ from ipaddress import IPv4Address
 import pytest
 
 from pyxdp_gossip._native.structs import codec_of
-from pyxdp_gossip.dataplane.runtime.arrivals import pop_arrivals
-from pyxdp_gossip.forward.hand_off import ListenerLookup, Refusal
+from pyxdp_gossip.agent.dataplane.runtime.arrivals import pop_arrivals
+from pyxdp_gossip.agent.formats.hand_off_rules import ListenerLookup, Refusal
 from pyxdp_gossip.units import NS_PER_MS
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.world import CLIENTS, PEER, State, session_key

@@ -13,7 +13,7 @@ import pytest
 from scapy.layers.l2 import Dot1Q
 from scapy.packet import Raw
 
-from pyxdp_gossip.bpf.libbpf import lru_size, possible_cpus
+from pyxdp_gossip.linux.bpf.libbpf import lru_size, possible_cpus
 from tests.golden.odd import first_header, later_header
 from tests.golden.packets import encapsulated, ethernet, ip, tcp, udp
 from tests.golden.tunnel import decapsulated, flooded, tunnelled

@@ -7,9 +7,9 @@ from itertools import count
 
 import pytest
 
+from pyxdp_gossip.agent.dataplane.runtime.arrivals import named_sources, pop_arrivals
+from pyxdp_gossip.agent.formats.hand_off_rules import ListenerLookup, Refusal
 from pyxdp_gossip.agent.hand_off.taker_failures import read_failures
-from pyxdp_gossip.dataplane.runtime.arrivals import named_sources, pop_arrivals
-from pyxdp_gossip.forward.hand_off import ListenerLookup, Refusal
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.quic import HANDSHAKE, INITIAL, V1, long
 from tests.golden.tunnel import HOP_MARK, tunnelled

@@ -9,8 +9,8 @@ from contextlib import closing
 import pytest
 from scapy.packet import Raw
 
-from pyxdp_gossip.bpf.libbpf import BpfObject, run_program
 from pyxdp_gossip.forward.stats import VERDICTS
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject, run_program
 from tests import bpf_builds, c_programs
 from tests.golden.packets import ethernet, ip, patched, tcp
 from tests.golden.tunnel import tunnelled

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from pyxdp_gossip.bpf.kfuncs import can_pull_data
 from pyxdp_gossip.forward.stats import VERDICTS
+from pyxdp_gossip.linux.bpf.kfuncs import can_pull_data
 from tests.golden.packets import Golden, plain_rows
 from tests.golden.tunnel import tunnel_rows
 from tests.kernel.dataplane_fixture import HostUnderTest

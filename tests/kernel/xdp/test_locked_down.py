@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.linux.bpf import libbpf
 from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
 from tests.kernel.live_connection import HalfOpen
 from tests.kernel.xdp.socket_state_cases import (

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 import pytest
 
 from pyxdp_gossip._native import session_hash
-from pyxdp_gossip.dataplane.maps.lost_clients import hash_key
+from pyxdp_gossip.agent.dataplane.maps.lost_clients import hash_key
 from tests.golden.world import CLIENTS, OWN_HOST, PEER, session_key
 from tests.kernel import dataplane_fixture
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest, Pair, host_under_test

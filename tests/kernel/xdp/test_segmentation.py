@@ -14,8 +14,8 @@ from scapy.layers.inet import IP, TCP
 from scapy.layers.l2 import Ether
 from scapy.packet import Raw
 
-from pyxdp_gossip import netlink
-from pyxdp_gossip.dataplane.programs import tc
+from pyxdp_gossip.agent.dataplane.programs import tc
+from pyxdp_gossip.linux import netlink
 from tests.golden.cutting import pieces_of
 from tests.golden.formats import FLOOD_MARK, RELAY_MARK, encapsulated
 from tests.golden.formats_world import flavoured_world

@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from pyxdp_gossip.dataplane.maps.uplink_maps import VLAN_KEPT
+from pyxdp_gossip.agent.dataplane.maps.uplink_maps import VLAN_KEPT
 from tests.golden.packets import Golden, plain_rows
 from tests.golden.templates_of_routes import template
 from tests.golden.too_big import too_big_rows

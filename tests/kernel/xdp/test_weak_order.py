@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
 from tests import bpf_builds
 from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
 from tests.kernel.xdp.golden_check import ROWS, check_golden

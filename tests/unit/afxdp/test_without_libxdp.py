@@ -31,13 +31,17 @@ def run(code: str, *words: str) -> subprocess.CompletedProcess[str]:
     "words",
     [
         ("keygen",),
-        ("sim", "--hosts", "2"),
         ("--help",),
     ],
     ids=lambda words: words[0],
 )
 def test_offline_commands_work_without_libxdp(words: tuple[str, ...]) -> None:
     done = run("from pyxdp_gossip.cli import main; main()", *words)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_simulator_works_without_libxdp() -> None:
+    done = run("from tools.sim.__main__ import main; main()", "--hosts", "2")
     assert (done.returncode, done.stderr) == (0, "")
 
 

@@ -9,10 +9,10 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from pyxdp_gossip.agent import startup
+from pyxdp_gossip.agent.dataplane.maps.udp_maps import UdpService
 from pyxdp_gossip.agent.health.host_checks import UNANSWERED_MIN, _is_unseen
-from pyxdp_gossip.agent.serving import announcing
+from pyxdp_gossip.agent.proxy_state import announcing
 from pyxdp_gossip.agent.sessions import lookup
-from pyxdp_gossip.dataplane.maps.udp_maps import UdpService
 from pyxdp_gossip.session import Service, Session
 
 VIP = ip_address("198.51.100.1")
@@ -48,7 +48,7 @@ def test_reload_restarts_the_health_checks_only_if_they_have_changed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     checker = Mock()
-    monkeypatch.setattr("pyxdp_gossip.announce.checker.Checker", checker)
+    monkeypatch.setattr("pyxdp_gossip.agent.announce.checks.checker.Checker", checker)
     monkeypatch.setattr(announcing, "withdraw_replaced", lambda _: None)
     services = [Service(VIP, 80, "tcp", check="tcp://198.51.100.1:80")]
     tested = announcing.Announcing(Mock(announce=None, services=services), 0, Mock())

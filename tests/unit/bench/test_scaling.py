@@ -29,8 +29,8 @@ from pyxdp_gossip._native import SessionTable, buckets_for
 from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.event_records import EventKind
 from pyxdp_gossip.release import RELEASE
-from pyxdp_gossip.sim.run import simulate
 from tests.unit.gossip.scripted_pop import ScriptedPop, event
+from tools.sim.run import simulate
 
 pytestmark = pytest.mark.slow
 

@@ -7,12 +7,12 @@ from dataclasses import replace
 
 import pytest
 
-from pyxdp_gossip.bpf.privileges import effective_capabilities
 from pyxdp_gossip.capabilities.kernel_probes import PROBES, ProbeResult
 from pyxdp_gossip.capabilities.report import DeviceFacts, Features, features_of
-from pyxdp_gossip.drivers.kernel_support import needed_for
-from pyxdp_gossip.drivers.quirks import release
-from pyxdp_gossip.netlink.device import AttachedProgram, NetdevFeatures, parse_netdev_features
+from pyxdp_gossip.linux.bpf.privileges import effective_capabilities
+from pyxdp_gossip.linux.drivers.kernel_support import needed_for
+from pyxdp_gossip.linux.drivers.quirks import release
+from pyxdp_gossip.linux.netlink.device import AttachedProgram, NetdevFeatures, parse_netdev_features
 
 # Replies of Linux 6.18 to NETDEV_CMD_DEV_GET, starting at the nlmsghdr.
 LOOPBACK = bytes.fromhex(

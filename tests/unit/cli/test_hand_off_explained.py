@@ -7,9 +7,9 @@ import pytest
 from scapy.layers.inet import IP, TCP, UDP
 from scapy.layers.l2 import Ether
 
+from pyxdp_gossip.agent.formats.hand_off_rules import HandOffRules
 from pyxdp_gossip.cli.replay.replay import destination_of
 from pyxdp_gossip.cli.replay.state_file import state_of_dict
-from pyxdp_gossip.forward.hand_off import HandOffRules
 from pyxdp_gossip.session import Service
 
 VIP, CLIENT = "198.51.100.1", "203.0.113.9"

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from pyxdp_gossip.api.client import find_socket
 from pyxdp_gossip.cli.export import command as export
 from pyxdp_gossip.config.salvage import PINS, salvage
-from pyxdp_gossip.control.client import find_socket
 from pyxdp_gossip.errors import ConfigError
 
 COMMON = """[gossip]

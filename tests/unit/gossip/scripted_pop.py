@@ -28,9 +28,9 @@ from pyxdp_gossip.gossip.events import (
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.session import Service
-from pyxdp_gossip.sim.agents import VirtualAgents
-from pyxdp_gossip.sim.core import SimulatedCore
-from pyxdp_gossip.sim.host import (
+from tools.sim.agents import VirtualAgents
+from tools.sim.core import SimulatedCore
+from tools.sim.host import (
     MS,
     WALL_OFFSET_NS,
     Host,
@@ -41,7 +41,7 @@ from pyxdp_gossip.sim.host import (
     host_at,
     name_of,
 )
-from pyxdp_gossip.sim.network import DELAY_NS
+from tools.sim.network import DELAY_NS
 
 KEYS = (Key(1, bytes(range(32))),)
 HTTPS = Service(ip_address("198.51.100.1"), 443, "tcp")

@@ -13,11 +13,11 @@ from enum import IntEnum
 
 import pytest
 
-from pyxdp_gossip.dataplane.maps.uplink_maps import VLAN_KEPT
+from pyxdp_gossip.agent.dataplane.maps.uplink_maps import VLAN_KEPT
+from pyxdp_gossip.agent.formats.control_messages import Echo
+from pyxdp_gossip.agent.formats.hand_off_rules import ListenerLookup, Refusal
+from pyxdp_gossip.agent.kubernetes.desired import GONE_MAX
 from pyxdp_gossip.event_records import CloseReason, EventKind, KernelView, ResetCause
-from pyxdp_gossip.forward.control_messages import Echo
-from pyxdp_gossip.forward.hand_off import ListenerLookup, Refusal
-from pyxdp_gossip.kubernetes.desired import GONE_MAX
 from tests.c_programs import CSRC
 
 # Each enum has its header, and the prefix of its members in C.

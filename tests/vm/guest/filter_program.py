@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import links
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import links
 from tests.kernel.dataplane_fixture import DEVICE
 from tests.kernel.namespaces import Namespace, command
 from tests.vm import xdp_tools

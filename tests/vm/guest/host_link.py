@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.xsk import XskSocket
 from pyxdp_gossip.forward.stats import VERDICTS
+from pyxdp_gossip.linux import netlink
 from tests.golden.world import CLIENTS, OWN_MAC
 from tests.kernel.dataplane_fixture import (
     DEVICE,

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.xsk_program import XskProgram
-from pyxdp_gossip.dataplane.checks.interface_hint import why_unusable
+from pyxdp_gossip.agent.dataplane.checks.interface_hint import why_unusable
+from pyxdp_gossip.linux import netlink
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.vm.guest.two_hosts import PORTS, connect_bond, two_hosts, upload_over_a_change
 

@@ -17,15 +17,15 @@ from typing import Any, Final
 
 import pytest
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.addresses import Address
-from pyxdp_gossip.bpf import dispatcher, links, mounts
-from pyxdp_gossip.bpf.libbpf import BpfObject
-from pyxdp_gossip.bpf.libxdp import lib
+from pyxdp_gossip.agent.dataplane.detach import detach_all
 from pyxdp_gossip.cli.doctor.checks import build_context
 from pyxdp_gossip.cli.doctor.network import program
-from pyxdp_gossip.dataplane.detach import detach_all
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import dispatcher, links, mounts
+from pyxdp_gossip.linux.bpf.libbpf import BpfObject
+from pyxdp_gossip.linux.bpf.libxdp import lib
 from tests.golden.world import CLIENTS
 from tests.kernel.dataplane_fixture import DEVICE, host_under_test, successor
 from tests.kernel.namespaces import Namespace
@@ -230,8 +230,8 @@ def test_detach_removes_a_killed_agents_program_from_the_dispatcher(filtered: En
 def evaluate(host: Namespace, expression: str, *through: str, **environment: str) -> str:
     """Evaluates an expression on `dispatcher` in a new process, and returns its result or error."""
     script = f"""
-from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import dispatcher
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import dispatcher
 from pyxdp_gossip.errors import HostError
 index = netlink.link("{DEVICE}").index
 try:

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from pyxdp_gossip import MemberState, Session
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.api.client import send_request
 from pyxdp_gossip.popbox.processes import python_command
 from tests.box.quic_client import QuicClient, dialer
 from tests.box.situations.traffic.servers import HTTP3_PORT

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip._native import HEARTBEAT_LIMIT_NS
-from pyxdp_gossip.dataplane.checks.interface_hint import why_unusable
+from pyxdp_gossip.agent.dataplane.checks.interface_hint import why_unusable
+from pyxdp_gossip.linux import netlink
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, wait_for
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.namespaces import Namespace

@@ -16,9 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from pyxdp_gossip import create_datagram_endpoint, netlink
-from pyxdp_gossip.bpf import links
+from pyxdp_gossip import create_datagram_endpoint
 from pyxdp_gossip.event_records import unpack_records
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.bpf import links
 from pyxdp_gossip.session import Service
 from tests.bpf_builds import NEWER_BUILDS, ORDERED, WEAK_FOLDER, NewerBuild, substituted
 from tests.golden.formats_world import flavoured_world

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip import MemberState
-from pyxdp_gossip.control.client import send_request
-from pyxdp_gossip.drivers.quirks import LOSES_PROGRAM_ON_RESET
+from pyxdp_gossip.api.client import send_request
+from pyxdp_gossip.linux.drivers.quirks import LOSES_PROGRAM_ON_RESET
 from tests.kernel.agent_host import DEVICE, AgentHost, wait_for
 from tests.kernel.namespaces import Namespace
 from tests.kernel.nodes import both, running, wait_for_state

@@ -11,8 +11,8 @@ from typing import Final
 
 import pytest
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.forward.stats import VERDICTS
+from pyxdp_gossip.linux import netlink
 from tests.golden.world import OWN_MAC
 from tests.kernel.dataplane_fixture import DEVICE
 from tests.kernel.namespaces import Namespace

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from pyxdp_gossip import netlink
-from pyxdp_gossip.dataplane.loops.loop_socket import FRAMES_PER_QUEUE
+from pyxdp_gossip.agent.dataplane.loops.loop_socket import FRAMES_PER_QUEUE
+from pyxdp_gossip.linux import netlink
 from tests.golden.world import CLIENTS, OWN_MAC, PEER, PORT, SERVICES, Entry
 from tests.kernel.dataplane_fixture import DEVICE
 from tests.vm.guest.host_link import Ends, first, linked, producer

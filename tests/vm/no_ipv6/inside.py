@@ -12,11 +12,11 @@ from collections.abc import Callable
 from ipaddress import ip_address
 from pathlib import Path
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink.group_address import leave_group_address
-from pyxdp_gossip.netlink.routes import default_interface
-from pyxdp_gossip.netlink.table_routes import diverted_prefixes, routes_of
+from pyxdp_gossip.linux import netlink
+from pyxdp_gossip.linux.netlink.group_address import leave_group_address
+from pyxdp_gossip.linux.netlink.routes import default_interface
+from pyxdp_gossip.linux.netlink.table_routes import diverted_prefixes, routes_of
 
 COMMAND = (sys.executable, "-m", "pyxdp_gossip")
 VIP = "198.51.100.1"

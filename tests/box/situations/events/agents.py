@@ -11,8 +11,8 @@ from pathlib import Path
 from signal import Signals
 from typing import Any, Final
 
+from pyxdp_gossip.agent.dataplane.maps.pins import pinned_map
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.maps.pins import pinned_map
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import LEAVE, write_key_file
 from tests.box.control import request

@@ -18,7 +18,7 @@ from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.api.client import send_request
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.popbox import distance, names
 from pyxdp_gossip.popbox.agents import Agent, init_settings

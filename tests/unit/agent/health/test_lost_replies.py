@@ -12,7 +12,7 @@ import pytest
 from pyxdp_gossip.agent.health import lost_replies
 from pyxdp_gossip.agent.health.lost_replies import INTERVAL_NS, LostRepliesCheck
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink.tcp_info import TcpInfo
+from pyxdp_gossip.linux.netlink.tcp_info import TcpInfo
 from tests.unit.gossip.scripted_pop import HTTP
 
 CLIENT = ip_address("203.0.113.9")

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyxdp_gossip.agent.serving.readiness import PEER_TIMEOUT_NS, UNREADABLE_PEER_NS, Readiness
+from pyxdp_gossip.agent.proxy_state.readiness import PEER_TIMEOUT_NS, UNREADABLE_PEER_NS, Readiness
 
 
 def is_ready(readiness: Readiness, now: int, *, others: int = 0, expect: int | None = None) -> bool:

@@ -3,9 +3,9 @@
 
 from __future__ import annotations
 
+from pyxdp_gossip.agent.formats.control_messages import Echo
 from pyxdp_gossip.agent.network.echoes import EXPIRY_NS, INTERVAL_NS, TRIES, Echoes
 from pyxdp_gossip.event_records import EventKind, EventRecord
-from pyxdp_gossip.forward.control_messages import Echo
 from pyxdp_gossip.gossip.paths import path_mtu
 
 

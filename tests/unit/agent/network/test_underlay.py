@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip import cpu_budget
+from pyxdp_gossip.agent.log.adapter import ErrorThrottle
 from pyxdp_gossip.agent.network import underlay as module
 from pyxdp_gossip.agent.network.interfaces import InterfaceState
 from pyxdp_gossip.agent.network.underlay import Underlay
-from pyxdp_gossip.log.adapter import ErrorThrottle
+from pyxdp_gossip.linux import cpu_budget
 
 REFRESH_NS = 20_000_000
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import pytest
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.sessions.nat import QUIET_NS, ConntrackMonitor
+from pyxdp_gossip.linux import netlink
 
 
 def test_conntrack_lookup_is_enabled_at_once_and_disabled_after_a_quiet_time(

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests which connections make a service count as behind NAT, and for how long."""
 
-from pyxdp_gossip.agent.serving.evidence import Evidence, Server
+from pyxdp_gossip.agent.formats.hand_off_rules import ListenerLookup
+from pyxdp_gossip.agent.proxy_state.evidence import Evidence, Server
 from pyxdp_gossip.agent.sessions.nat import CLIENTS_IN_A_ROW, NatEvidence
 from pyxdp_gossip.event_records import EventKind, EventRecord
-from pyxdp_gossip.forward.hand_off import ListenerLookup
 
 SLOT = 300
 

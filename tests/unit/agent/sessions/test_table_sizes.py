@@ -8,10 +8,10 @@ from unittest.mock import Mock
 import pytest
 
 from pyxdp_gossip._native import SessionTable, buckets_for
+from pyxdp_gossip.agent.dataplane.maps.table_memory import memory_limit
 from pyxdp_gossip.agent.sessions import table_sizes
 from pyxdp_gossip.agent.sessions.table_sizes import TableSizes, larger_size
 from pyxdp_gossip.config.config import INITIAL_SESSIONS, Config
-from pyxdp_gossip.dataplane.maps.table_memory import memory_limit
 from pyxdp_gossip.session import Service
 
 MIB = 1 << 20

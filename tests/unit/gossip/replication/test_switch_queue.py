@@ -9,8 +9,8 @@ import pytest
 
 from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.event_records import EventKind
-from pyxdp_gossip.sim.host import Host
 from tests.unit.gossip.scripted_pop import LARGE, ScriptedPop, event
+from tools.sim.host import Host
 
 QUEUE_BYTES = 100_000
 HEADER_BYTES = 42  # Ethernet, IPv4 and UDP

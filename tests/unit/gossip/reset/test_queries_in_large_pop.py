@@ -11,9 +11,9 @@ import pytest
 from pyxdp_gossip.event_records import EventKind, EventRecord, KernelView
 from pyxdp_gossip.gossip.events import Misses, ResetWanted, SocketQueryAnswered, SocketQueryWanted
 from pyxdp_gossip.gossip.reset.pending import PendingChecks
-from pyxdp_gossip.sim.host import client_of
 from tests.unit.gossip.reset.settled_pop import settled
 from tests.unit.gossip.scripted_pop import event
+from tools.sim.host import client_of
 
 PEERS = 199
 STEP_MS = 50
