@@ -114,7 +114,8 @@ def _attached(plane: Dataplane, extra: dict[str, str], setting: Setting) -> Iter
     """Attaches the loaded data path with other settings, which saves loading it for each turn."""
     config = plane.settings.config
     dataplane = replace(config.dataplane, cpus=(setting.cpu,), **extra)  # type: ignore[arg-type]
-    settings = replace(plane.settings, config=replace(config, dataplane=dataplane))
+    gossip = replace(config.gossip, members=())  # The XDP program is measured without loops.
+    settings = replace(plane.settings, config=replace(config, dataplane=dataplane, gossip=gossip))
     plane.xsk = XskControl(
         settings, plane.maps, plane.uplinks, plane.attachments, plane.program_config
     )

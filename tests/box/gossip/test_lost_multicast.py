@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 
 import pytest
 
@@ -88,19 +88,26 @@ def test_hosts_meet_through_one_member_and_keep_connections(make_box: MakeBox, p
             box.kill_agent(3)
             unannounced = connection_to(box, 3)
             box.set_next_hops([1])
-            if plane == "xsk":
-                assert unannounced.ask() == 3
-                assert pop.count(1, "flood_copies") > 0
-                pop.start_agent(3)  # It adopts maps that have no template for the flood group.
-                wait_copies(box, box.host_ids, box.host_ids)
-                assert unannounced.ask() == 3
-            else:  # Each packet reaches one random host, so the owner is made the only one.
-                box.command(2, "leave")
-                wait_for(lambda: box.agent_stats(1)["members"]["2"] == "left", "host 2 has left")
-                assert unannounced.ask() == 3
-                assert pop.count(1, "miss_relayed") > 0
+            assert unannounced.ask() == 3
+            assert pop.count(1, "flood_copies") > 0
+            pop.start_agent(3)  # It adopts maps that have no template for the flood group.
+            wait_copies(box, box.host_ids, box.host_ids)
+            assert unannounced.ask() == 3
         finally:
             pop.close()
+
+
+def test_host_without_loops_relays_its_floods(make_box: MakeBox) -> None:
+    """Each packet reaches one random host, so the owner is the only other one."""
+    box = make_box(hosts=2)
+    settings = {"dataplane": {"plane": "xdp", **LONG_GRACE_PERIOD}}
+    with closing(RunningPop(box, AGENTS, settings)) as pop, multicast_dropped(box):
+        wait_copies(box, box.host_ids, box.host_ids)
+        box.kill_agent(2)
+        unannounced = connection_to(box, 2)
+        box.set_next_hops([1])
+        assert unannounced.ask() == 2
+        assert pop.count(1, "miss_relayed") > 0
 
 
 def test_floods_reach_the_one_host_without_multicast(make_box: MakeBox) -> None:

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 from scapy.layers.l2 import Dot1Q
 
-from pyxdp_gossip.agent.dataplane.runtime import program_config
+from pyxdp_gossip.agent.dataplane.runtime import xsk_control
 from tests import bpf_builds, c_programs
 from tests.golden.cutting import cut_rows
 from tests.golden.fragmenting import fragmented_rows
@@ -64,7 +64,7 @@ def run_without_headroom(
 
 @pytest.mark.parametrize("plane", [{"plane": "xsk"}, STANDING_BY], ids=["xsk", "xdp"])
 def test_loop_sends_frames_without_headroom(pair: Pair, plane: dict, monkeypatch) -> None:
-    monkeypatch.setattr(program_config, "delivers_xdp_tx", lambda _: True)
+    monkeypatch.setattr(xsk_control, "delivers_xdp_tx", lambda _: True)
     with host_under_test(pair[0], **plane, mode="copy") as host:
         host.set_flood()
         pair[0].run(host.plane.attach_packets)

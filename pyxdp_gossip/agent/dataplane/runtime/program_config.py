@@ -16,9 +16,7 @@ from pyxdp_gossip.agent.dataplane.settings import (
     fitted_mtu,
 )
 from pyxdp_gossip.agent.dataplane.uplink import Uplink
-from pyxdp_gossip.config.dataplane import loops_stand_by
 from pyxdp_gossip.linux import netlink
-from pyxdp_gossip.linux.drivers.quirks import delivers_xdp_tx
 
 
 class ProgramConfig:
@@ -75,13 +73,10 @@ class ProgramConfig:
         )
         self.flood.set(flood, copies)
 
-    def set_forwarding(self, mode: str) -> None:
+    def set_forwarding(self, mode: str, *, stands_by: bool = False) -> None:
         """Updates the configuration if the first loop has started or the last one has ended."""
-        if mode != self.forwarding:
-            self.forwarding = mode
-            self.stands_by = loops_stand_by(self._settings.config.dataplane) and (
-                mode != "copy" or delivers_xdp_tx(self._uplinks[0].device)
-            )
+        if (mode, stands_by) != (self.forwarding, self.stands_by):
+            self.forwarding, self.stands_by = mode, stands_by
             self.publish()
 
     def set_path_mtu(self, mtu: int | None) -> None:

@@ -22,10 +22,11 @@ from pyxdp_gossip.agent.dataplane.programs import next_program
 from pyxdp_gossip.agent.dataplane.runtime.program_config import ProgramConfig
 from pyxdp_gossip.agent.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.agent.dataplane.uplink import Uplink
-from pyxdp_gossip.config.dataplane import uses_loops
+from pyxdp_gossip.config.dataplane import loops_stand_by, uses_loops
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.linux.bpf import links
 from pyxdp_gossip.linux.descriptors.closer import Closer
+from pyxdp_gossip.linux.drivers.quirks import delivers_xdp_tx
 
 PROOF_WAIT_S: Final = 0.5  # How long an attaching agent waits for another user's borrower.
 
@@ -61,7 +62,7 @@ class XskControl:
         self._lent_index = 0
         self._applicants: dict[int, BorrowerConnection] = {}  # The key is the interface index.
         self._closer = Closer()
-        self._is_granted = False
+        self._is_granted = self._stands_by = False
 
     def close(self) -> None:
         """Stops the loops, and disconnects any program that borrows the queues. Idempotent."""
@@ -99,6 +100,9 @@ class XskControl:
         self.stop(waits=False)
         uplink = self._uplinks[0]
         attached, device = self._attachments.for_uplink(uplink), uplink.device
+        self._stands_by = loops_stand_by(self._settings.config.dataplane) and (
+            attached.mode == "skb" or delivers_xdp_tx(device)
+        )
         self.loops = loops = XskLoops(
             self._settings, self._maps, self._config.flood, attached.mode, uplink.link.vlan,
             self._closer,
@@ -108,7 +112,7 @@ class XskControl:
         if not is_stepwise and (missing := loops.missing) and not missing.is_inherent:
             self.stop()
             raise HostError(missing.reason)
-        self._config.set_forwarding(self.mode)
+        self._config.set_forwarding(self.mode, stands_by=self._stands_by)
 
     def stop(self, *, waits: bool = True) -> None:
         """Stops the AF_XDP loops after they have sent all pending frames. Idempotent.
@@ -119,7 +123,7 @@ class XskControl:
         loops, self.loops = self.loops, None
         if loops:
             loops.close()
-            self._config.set_forwarding(self.mode)
+            self._config.set_forwarding(self.mode, stands_by=self._stands_by)
         if waits:
             self._closer.wait()
 
@@ -136,7 +140,7 @@ class XskControl:
         if queues is not None:
             self.loops.follow(self._uplinks[0].device, queues)
         self.loops.open()
-        self._config.set_forwarding(self.mode)
+        self._config.set_forwarding(self.mode, stands_by=self._stands_by)
 
     def follow_borrower(self, uplink: Uplink) -> Loan:
         """Releases the queues for a program that opens AF_XDP sockets, or binds them again.
