@@ -26,7 +26,7 @@ class RemoteClaims:
 
     That process may embed a `Node`, or be `pyxdp-gossip run`. The worker needs access to
     `[control] socket`: it runs as root, or as a member of `[control] group`. The class is
-    thread-safe, and may be created before a fork. `RemoteNode` adds the other methods of a node.
+    thread-safe, and may be created before a fork. `RemoteNode` also has a node's other methods.
 
     Args:
         config: the node's configuration, as for `RemoteNode`.

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from tools.sim import __main__ as progress
-from tools.sim.__main__ import sim_command
+from tools.sim.__main__ import main
 from tools.sim.run import simulate
 
 
@@ -35,7 +35,7 @@ def test_progress_on_a_terminal_is_one_rate_limited_line(
 
 
 def test_progress_is_not_shown_without_a_terminal() -> None:
-    ran = CliRunner().invoke(sim_command, ["--hosts", "2", "--seeds", "2", "--calm"])
+    ran = CliRunner().invoke(main, ["--hosts", "2", "--seeds", "2", "--calm"])
     assert ran.stderr == ""
     assert ran.stdout == "2 seeds of 2 hosts, 4 virtual seconds each: 0 bad\n"
 

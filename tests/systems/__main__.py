@@ -36,7 +36,6 @@ done
 FIRST_STEPS: Final = """
 $program config example > /tmp/pop.toml
 $program keygen --add /tmp/gossip.key
-$program sim --hosts 3
 .venv/bin/python -c 'from scapy.all import *
 wrpcap("/tmp/in.pcap", Ether()/IP(dst="198.51.100.1")/TCP(dport=443, flags="A"))'
 $program replay --config /tmp/pop.toml /tmp/in.pcap /tmp/out.pcap

@@ -24,11 +24,11 @@ from pyxdp_gossip._native import (
     session_hash,
 )
 from pyxdp_gossip._native.structs import codec_of
-from pyxdp_gossip.agent.dataplane.live_steps import live_step
 from pyxdp_gossip.agent.dataplane.maps import udp_maps
 from pyxdp_gossip.agent.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.agent.dataplane.maps.lost_clients import hash_key
 from pyxdp_gossip.agent.dataplane.settings import DataplaneSettings
+from pyxdp_gossip.agent.formats.live_steps import live_step
 from pyxdp_gossip.event_records import KernelView, ResetCause
 from pyxdp_gossip.forward.explanation import Action, Explanation, Step, explain
 from pyxdp_gossip.forward.forwarder import Forwarder, pack_services

@@ -18,8 +18,8 @@ from scapy.packet import Raw
 
 from pyxdp_gossip._native import HOLD, RESET, RESET_ON_RETRANSMIT, UNOWNED, OwnerStates
 from pyxdp_gossip.agent.dataplane import live_explain
-from pyxdp_gossip.agent.dataplane.live_steps import LIVE_WORDINGS
 from pyxdp_gossip.agent.dataplane.live_tables import LiveTables, live_snapshot
+from pyxdp_gossip.agent.formats.live_steps import LIVE_WORDINGS
 from pyxdp_gossip.event_records import EventKind, ResetCause, unpack_records
 from pyxdp_gossip.forward.explanation import WORDINGS
 from tests.golden.packets import ethernet, ip, tcp, udp

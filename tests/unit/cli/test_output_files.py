@@ -54,7 +54,6 @@ def files(tmp_path, monkeypatch):
         "doctor --interface absent0 --json pop.toml",
         "doctor --config broken.toml --json broken.toml",
         "doctor --config pop.toml --json members",
-        "sim --hosts 1 --json gossip.key",
         "demo --hosts 0 --json gossip.key",
         "run --config pop.toml --ready-file pop.toml",
         "run --config pop.toml --ready-file gossip.key",

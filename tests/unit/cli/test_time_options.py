@@ -8,7 +8,7 @@ import pytest
 
 from pyxdp_gossip.cli.drain import drain_command
 from pyxdp_gossip.cli.top.command import top_command
-from tools.sim.__main__ import sim_command
+from tools.sim.__main__ import main as sim_command
 
 
 @pytest.mark.parametrize(
