@@ -160,7 +160,7 @@ first-day-disk: test-setup
 	@$(FIRST_DAY) --only-disks
 
 # Boots three servers for each system, installs the package as the README describes, and writes
-# docs/measurements/systems.md. SERVERS=trixie tests one system.
+# tests/systems/systems.md. SERVERS=trixie tests one system.
 SERVERS ?= bookworm trixie backports container arm64
 ## Test the package and the image on emulated servers of each supported system.
 test-servers: test-setup
@@ -231,13 +231,13 @@ bench-nic: setup
 	$(RUN) -m tests.vm.nic_bench
 
 SIMULATE ?= 20,50,100,200
-## Measure a host's costs by POP size for docs/measurements/scaling.md (30 minutes).
+## Measure a host's costs by POP size for bench/results/scaling.md (30 minutes).
 scaling: bpftool
 	@$(RUN) -m bench scaling --simulate $(SIMULATE) --json bench/results/scaling.json
 	@$(RUN) -m bench busy --json bench/results/busy.json
 	$(BIN)/python -m bench report
 
-## Generate docs/measurements/benchmarks.md and its plots from bench/results/.
+## Generate bench/results/benchmarks.md and its plots from bench/results/.
 report: setup
 	$(BIN)/python -m bench report
 
@@ -369,7 +369,7 @@ release: cluster-programs
 	@mv $(STAGE)/* "$(DIST)/$(RELEASE)"
 	@ls "$(DIST)/$(RELEASE)"/*
 
-# Writes docs/measurements/systems.md. SYSTEMS=trixie tests one system.
+# Writes tests/systems/systems.md. SYSTEMS=trixie tests one system.
 SYSTEMS ?= bookworm,trixie,testing
 ## Build the project on fresh Debian 12, 13 and testing systems (30 minutes).
 test-systems: setup
@@ -398,7 +398,7 @@ docs: setup
 	$(BIN)/python -m tools.configuration_page
 	$(BIN)/python -m tools.problems_page
 	$(BIN)/python -m tools.counters_page
-	$(BIN)/python -W error -m pdoc --docformat google -t docs/reference -o $(API) \
+	$(BIN)/python -W error -m pdoc --docformat google -t tools/pdoc -o $(API) \
 		pyxdp_gossip '!pyxdp_gossip.' pyxdp_gossip.gossip '!pyxdp_gossip.gossip.'
 
 # The tests run as root, so a user needs sudo to remove the folders that they have created.

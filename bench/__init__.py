@@ -19,5 +19,5 @@ names that system; it does not mean another host. A "floor" is the cost of the l
 | `micro/` | | single calls, measured by pytest-benchmark |
 
 `harness/` has what they share, and builds the programs in `csrc/` and `bpf/`. `page/` writes
-docs/measurements/benchmarks.md.
+bench/results/benchmarks.md.
 """

@@ -90,7 +90,7 @@ def show(console: Console, rows: list[Row]) -> None:
 
 @click.group()
 def main() -> None:
-    """Runs a benchmark, compares two runs, or writes docs/measurements/benchmarks.md."""
+    """Runs a benchmark, compares two runs, or writes bench/results/benchmarks.md."""
 
 
 def command_of(name: str, options: dict[str, Any]) -> str:
@@ -202,7 +202,7 @@ def compare_command(old: Path, new: Path, least: float) -> None:
 
 @main.command("report")
 def report_command() -> None:
-    """Writes docs/measurements/benchmarks.md and its plot from bench/results/*.json."""
+    """Writes bench/results/benchmarks.md and its plot from bench/results/*.json."""
     from bench.page import report
 
     def work() -> bool:

@@ -45,5 +45,5 @@ def require_spare(name: str) -> None:
         if link["ifname"] in used and name in (link["ifname"], *link.get("altnames", ())):
             sys.exit(
                 f"the host uses {name}, and this program could cut it off there; name a spare "
-                "interface, such as the veth in docs/python-frames.md"
+                "interface, such as the veth in docs/library/python-frames.md"
             )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Generates docs/configuration.md from the definitions of all keys. `make docs` runs it."""
+"""Generates configuration.md from the definitions of all keys. `make docs` runs it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pyxdp_gossip.config.config import TABLES
 from pyxdp_gossip.config.schema import toml_of
 from tools.paths import ROOT
 
-PAGE = ROOT / "docs" / "configuration.md"
+PAGE = ROOT / "docs/reference/configuration.md"
 HEAD = """\
 # Configuration
 
@@ -19,7 +19,7 @@ effective values. `config check` accepts a file for any host; `doctor` also chec
 host's interfaces.
 
 `pyxdp-gossip reload` adds and removes services, and applies changes of keys marked *live*.
-Others need a restart, and `mode` may need [`leave`](network.md#nic-drivers).
+Others need a restart, and `mode` may need [`leave`](hosts.md#nic-drivers).
 
 Numbers and booleans may be in quotes, and words such as `"TCP"` in any letter case. Spaces around a
 value are ignored, except in a path. An IPv6 address may be in brackets. A list may be one value, or

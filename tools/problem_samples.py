@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Holds the sample values with which docs/reference.md shows the problems' messages."""
+"""Holds the sample values with which docs/reference/monitoring.md shows the problems' messages."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Generates the table of problem codes in docs/reference.md.
+"""Generates the table of problem codes in docs/reference/monitoring.md.
 
 Its source is pyxdp_gossip/agent/problems.py. `make docs` runs this module.
 """
@@ -12,7 +12,7 @@ from pyxdp_gossip.agent.problems import KINDS
 from tools.paths import ROOT
 from tools.problem_samples import BY_CODE, COMMON
 
-PAGE = ROOT / "docs" / "reference.md"
+PAGE = ROOT / "docs/reference/monitoring.md"
 PROBLEMS_HEAD = "| code | severity | what is wrong, and what to do |\n|---|---|---|\n"
 
 

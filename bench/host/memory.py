@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """`python -m bench.host.memory` measures an agent's memory with the README's configuration.
 
-It needs root, and prints the table of docs/measurements/resources.md.
+It needs root, and prints the table of docs/measurements.md.
 """
 
 from __future__ import annotations

@@ -4,5 +4,5 @@
 `conftest.py` provides the fixtures `timed` and `paired`, and writes the result file. The test
 modules measure gossip datagrams, frame encapsulation, session keys, the session table, sending, and
 the calls to a node. Each call is compared with another library, or with a floor: a lower bound such
-as copying the same bytes. The paired rows are published in docs/measurements/benchmarks.md.
+as copying the same bytes. The paired rows are published in bench/results/benchmarks.md.
 """

@@ -121,7 +121,7 @@ def sample(payload: bytes, sequence: int) -> bytes:
 
 
 def _tunnelled(packet: bytes, source_port: bytes) -> bytes:
-    """Returns a packet in GUE, as docs/tunnel-format.md specifies it."""
+    """Returns a packet in GUE, as docs/internals/tunnel-format.md specifies it."""
     addresses, rest = HOST_ADDRESS.packed + PEER_ADDRESS.packed, GUE_HEADER + packet
     start = source_port + struct.pack("!HH", TUNNEL_PORT, 8 + len(rest))
     checksum = _transport_checksum(addresses, socket.IPPROTO_UDP, start + bytes(2) + rest)

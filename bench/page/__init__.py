@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Turns result rows into tables, and into docs/measurements/benchmarks.md."""
+"""Turns result rows into tables, and into bench/results/benchmarks.md."""

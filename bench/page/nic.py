@@ -39,7 +39,7 @@ cuts off.
 
 Measured by `{command}` with version {release}, on Linux {guest_kernel} under QEMU on {cpu}.
 The command `python -m bench nic PORT PORT` runs
-[the same on your own NIC](../../bench/nic/README.md)."""
+[the same on your own NIC](../nic/README.md)."""
 
 
 def display_name(forwarder: str) -> str:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Defines which results docs/measurements/benchmarks.md shows, and how each was measured."""
+"""Defines which results bench/results/benchmarks.md shows, and how each was measured."""
 
 from __future__ import annotations
 
@@ -150,9 +150,9 @@ FORWARDING: Final = Section(
     "no sender limits the result. Ours looks up each frame among a million sessions and "
     "encapsulates it; testpmd and plain C only swap the MAC addresses. The IPv6 lines use IPv6 for "
     "the clients and the tunnel. Mixed traffic has 32 services, 30 % IPv6 and 25 % UDP.\n\n"
-    "[DPDK with rte_hash](../../bench/csrc/dpdk_peer.c) looks up the same sessions, and writes the "
+    "[DPDK with rte_hash](../csrc/dpdk_peer.c) looks up the same sessions, and writes the "
     "same headers with this project's code. Like testpmd, it uses DPDK's AF_XDP driver, and passes "
-    "nothing to its host. The [Python forwarder](../../bench/library/in_place.py) calls "
+    "nothing to its host. The [Python forwarder](../library/in_place.py) calls "
     "`receive_into`, `forward_in_place` and `send_from`, behind a filter for the service's port. "
     "`Forwarder.run` replaces these three calls. Both take bursts of 256, and DPDK of 64, which is "
     "the limit of its bulk lookup. Ours sleep while idle, whereas DPDK spins. A veth signals a "
@@ -241,7 +241,7 @@ FORWARDER: Final = Section(
     },
     "A lower ratio is better. The C code of `Forwarder` parses, looks up and encapsulates each "
     "frame, without I/O. Misses are flooded. Mixed traffic has 32 services, 30 % IPv6 and 25 % "
-    "UDP. The [forwarder on rte_hash](../../bench/csrc/lookup_rte_forward.c) writes the same bytes "
+    "UDP. The [forwarder on rte_hash](../csrc/lookup_rte_forward.c) writes the same bytes "
     "with this project's templates and its general parser, not with the fast path for plain "
     "frames. Both sides' tables have huge pages. rte_hash needs more memory, so its time with a "
     "million sessions depends on its share of the L3 cache, and the ratio can approach that of "
@@ -343,7 +343,7 @@ PYTHON: Final = Section(
     "less, down to the rows of one-time clients.\n\n"
     "A busy server gets bursts of 224 datagrams of 64 bytes from one client. One-time clients are "
     "behind a gateway, and send one datagram each, in bursts of 64. Their replies "
-    "[take the stack](../python-udp.md#differences-from-an-ordinary-socket), "
+    "[take the stack](../../docs/library/python-udp.md#differences-from-an-ordinary-socket), "
     "except for the short ones of a `UdpSocket` without an agent. At 1,000 a second, "
     "both sides also pay for the veth's copy of each request, and for waking the NAPI thread.",
 )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Writes docs/measurements/scaling.md, from scaling.json and busy.json in bench/results/."""
+"""Writes bench/results/scaling.md, from scaling.json and busy.json in bench/results/."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ Every host learns about every session in the POP. So three costs of a host grow 
 time that it needs to join, the gossip that it reads, and its session table.
 
 The design aims at POPs of up to 200 hosts that each open 1,000 connections a second. The data
-path's [limit](../limits.md#sizes) is 767 hosts. No POP of separate machines was measured. Here one
+path's [limit](../../docs/guide/limits.md#sizes) is 767 hosts. No POP of separate machines was
+measured. Here one
 real agent runs on a core of its own, with the file that `init` writes and the default tables. One
 of its peers is a real host too. The others are *stand-ins*: the real gossip code with made-up
 sessions, all in one process. They [leave some costs out](#what-the-stand-ins-leave-out).
@@ -71,7 +72,8 @@ LOAD_TEXT: Final = """\
 While connections open and end, a host sends its changes ten times a second, up to 166 in a
 datagram. Here the stand-ins close a session for each that they open. The agent reads the gossip on
 one core, and misses batches if that core cannot keep up. The memory is its resident set with the
-session tables, but without the [other BPF maps](resources.md#memory). The peak includes the
+session tables, but without the [other BPF maps](../../docs/measurements.md#memory). The peak
+includes the
 join. Stand-ins that stall look like failing hosts, which costs the agent much more CPU time."""
 LOSS_TEXT: Final = """\
 ## A fifth of the hosts fail
@@ -113,7 +115,8 @@ counts are those of all agents, from their start. This is one run of `{command}`
 with version {release}, on two cores ({processor}).
 
 The memory is the agent's resident set, with the session tables. It excludes the BPF maps that only
-the kernel holds, so size a memory limit with [resources.md](resources.md#memory) too."""
+the kernel holds, so size a memory limit with [measurements.md](../../docs/measurements.md#memory)
+too."""
 LARGE_TESTS: Final = """\
 ## Tests at real size
 

@@ -27,7 +27,7 @@ podLabels: {}
 updateStrategy:
   type: RollingUpdate
 
-# Further agent settings as TOML; see docs/configuration.md. For example:
+# Further agent settings as TOML; see docs/reference/configuration.md. For example:
 #   config: |
 #     [dataplane]
 #     silence_s = 5
@@ -35,7 +35,7 @@ config: ""
 
 # Set no CPU limit: a throttled agent delays the packets that it forwards.
 # The agent needs about 225 MiB with two CPUs and one RX queue, and 380 MiB with 512 CPUs and many
-# queues, before its session tables grow; see docs/measurements/resources.md.
+# queues, before its session tables grow; see docs/measurements.md.
 # This request suits a POP with 1.5 million IPv4 sessions. Add 80 MiB for each further million.
 # The session tables grow to at most a quarter of a memory limit.
 resources:

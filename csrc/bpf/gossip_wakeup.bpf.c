@@ -13,7 +13,7 @@
 #define RING_BYTES 65536
 #define WAKEUP_BYTES 8
 /* The offset of the gossip datagram's type field, which follows the UDP header and the version
- * (docs/wire-format.md). */
+ * (docs/internals/wire-format.md). */
 #define TYPE_AT 9
 #define TYPE_MASK 0x7f
 #define TYPE_LOG 1

@@ -4,7 +4,7 @@
  *
  * The functions are pure. They take the packet and its session table entry, and return a
  * decision. The XDP program, the C forwarder and `explain` all use this code.
- * docs/decision-table.md lists the rows with their reasons.
+ * docs/internals/decision-table.md lists the rows with their reasons.
  */
 #ifndef XG_DECIDE_H
 #define XG_DECIDE_H

@@ -9,7 +9,7 @@
  *
  * Liveness probes and socket queries are always GUE control messages, whichever format the POP
  * uses. They cannot be mistaken for data, because no data header of the other formats begins with
- * the same octet. docs/tunnel-format.md has the bit diagrams.
+ * the same octet. docs/internals/tunnel-format.md has the bit diagrams.
  */
 #ifndef XG_ENCAPSULATION_H
 #define XG_ENCAPSULATION_H

@@ -3,7 +3,7 @@
  * Parses the common payloads of a peer's ownership log, for the native fast path.
  *
  * The common payloads are a batch of records, a heartbeat, or a batch followed by a heartbeat
- * (docs/wire-format.md). The Python core parses all other payloads.
+ * (docs/internals/wire-format.md). The Python core parses all other payloads.
  */
 #ifndef XG_LOG_PAYLOAD_H
 #define XG_LOG_PAYLOAD_H

@@ -2,7 +2,7 @@
 """Declares each problem that a host can report: its code, severity, text and remedy.
 
 A health check selects a problem and supplies the values for the placeholders. `make docs` writes
-the table of docs/reference.md from `KINDS`. Scripts match the codes, so a released code never
+the table of monitoring.md from `KINDS`. Scripts match the codes, so a released code never
 changes. A problem is only a report: it does not affect readiness or routes.
 """
 
@@ -117,7 +117,7 @@ CLIENTS_UNSEEN: Final = _declare(
     "client packets bypass the XDP program on {interfaces}, so connections break when next hops "
     "change",
     'set [host] interface = "{name}" if it also reaches the other hosts; otherwise {advice}',
-    "See [several uplinks](network.md#several-uplinks). Also reported if the default route uses a "
+    "See [several uplinks](hosts.md#several-uplinks). Also reported if the default route uses a "
     "further interface.",
 )
 CLIENTS_UNSEEN_AMONG_SEVERAL: Final = CLIENTS_UNSEEN.variant(remedy="{advice}")
@@ -324,8 +324,9 @@ VIP_GONE: Final = _declare(
     ERROR,
     "the VIP {address} was removed from this host, so other hosts reset this host's clients",
     "keep the VIP local with a permanent route: `ip route add local VIP dev lo metric 2048`",
-    "See [bgp.md](bgp.md#if-you-announce-the-address-itself). With `[announce]`, also reported "
-    "for a VIP that this host [never had](bgp.md#when-a-host-lacks-a-vip).",
+    "See [bgp.md](../guide/bgp.md#if-you-announce-the-address-itself). With `[announce]`, also "
+    "reported "
+    "for a VIP that this host [never had](../guide/bgp.md#when-a-host-lacks-a-vip).",
 )
 VIP_MISSING: Final = VIP_GONE.variant(
     "this host cannot receive the packets for {vips}: it has no such address, local route or NAT "
@@ -350,7 +351,8 @@ PROXY_DOWN: Final = _declare(
     "the health check of {services} fails: {reason}",
     "check the proxy and its log; if the proxy works, correct the service's `check` setting, or "
     "let the firewall accept `lo`",
-    "See [checks](bgp.md#checks). With `hand_off` but no `[announce]`, reported only if clients "
+    "See [checks](../guide/bgp.md#checks). With `hand_off` but no `[announce]`, reported only if "
+    "clients "
     "arrived within a minute or no peer offers the service.",
 )
 PROXY_DOWN_WITHDRAWN: Final = PROXY_DOWN.variant(
@@ -401,7 +403,7 @@ TAKER_FAILING: Final = _declare(
     "connections to {services} failed after they were handed off to {hosts}",
     "check that host's firewall, and its route to the clients; banned or forged clients also cause "
     "this, if no others arrive",
-    "That host is no longer a preferred [taker](hand-off.md).",
+    "That host is no longer a preferred [taker](../guide/hand-off.md).",
 )
 HAND_OFF_UNCHECKED: Final = _declare(
     "hand_off_unchecked",
@@ -419,7 +421,7 @@ TOO_BIG: Final = _declare(
     "connections stall: their packets are too big for the tunnel and could not be cut, and the "
     "clients do not receive the ICMP errors",
     "set the MTU to {size} or more on all hosts and switches",
-    "See [MTU](network.md#mtu).",
+    "See [MTU](hosts.md#mtu).",
 )
 MERGED_LOST: Final = _declare(
     "merged_lost",
@@ -427,7 +429,7 @@ MERGED_LOST: Final = _declare(
     "uploads are slow and datagrams are lost after next hops change, because packets that were "
     "merged before generic XDP cannot be forwarded",
     "run `{commands}`",
-    "Stays listed for a minute. See [the causes](limits.md#merged-packets).",
+    "Stays listed for a minute. See [the causes](../guide/limits.md#merged-packets).",
 )
 MERGED_LOST_BEHIND_FILTER: Final = MERGED_LOST.variant(
     remedy="{remedy}; until then, run `{commands}`"
@@ -438,7 +440,7 @@ FILTER_MISSED: Final = _declare(
     "forwarded packets do not reach the agent's tc ingress filter, so full-size packets get an "
     "ICMP error instead of being split, and on a bridge or veth some strays may be dropped",
     "find the XDP or tc program that takes them, with `bpftool net show`",
-    "Stays listed for a minute. See [other tc filters](network.md#other-tc-filters).",
+    "Stays listed for a minute. See [other tc filters](hosts.md#other-tc-filters).",
 )
 FILTER_MISSED_BEHIND_FILTER: Final = FILTER_MISSED.variant(remedy="{remedy}")
 STARVED: Final = _declare(
@@ -463,7 +465,7 @@ ANSWERS_UNSEEN: Final = _declare(
     "leave through no configured interface",
     "route the replies through a configured interface, or add theirs to [host] interfaces; if the "
     'service never replies, set `sessions = "none"`',
-    "Another [tc filter](quic.md#the-egress-program) can also cause this.",
+    "Another [tc filter](../guide/quic.md#the-egress-program) can also cause this.",
 )
 ANSWERS_UNSEEN_BEHIND_FILTER: Final = ANSWERS_UNSEEN.variant(remedy="{remedy}")
 TABLE_FULL: Final = {
@@ -494,7 +496,7 @@ NO_AF_XDP: Final = _declare(
     "AF_XDP is not in use, so this host fragments only UDP strays: {reason}",
     "{remedy}",
     "The XDP program still forwards. With a bond or accelerated `hv_netvsc`, reported only if "
-    "multicast is unavailable. See [zero-copy mode](network.md#zero-copy-mode).",
+    "multicast is unavailable. See [zero-copy mode](hosts.md#zero-copy-mode).",
 )
 NO_AF_XDP_WITHOUT_MULTICAST: Final = NO_AF_XDP.variant(
     "this host fragments only UDP, and needs another host's help to send a packet to all "
@@ -505,7 +507,7 @@ CONNTRACK_UNAVAILABLE: Final = _declare(
     WARNING,
     "{services} is behind NAT, and its strays are not forwarded: {reason}",
     "{remedy}",
-    "[CAP_SYS_ADMIN](../SECURITY.md#capabilities), `nf_conntrack` or its BTF was missing at the "
+    "[CAP_SYS_ADMIN](../../SECURITY.md#capabilities), `nf_conntrack` or its BTF was missing at the "
     "agent's start.",
 )
 MODULE_MISSING: Final = _declare(
@@ -513,7 +515,7 @@ MODULE_MISSING: Final = _declare(
     WARNING,
     "strays of {services} are not forwarded: the kernel cannot load the modules for a tc filter",
     "run `modprobe -a {modules}`, and restart the agent",
-    "A veth and `mss` also need these [modules](install.md#kernel-modules).",
+    "A veth and `mss` also need these [modules](../guide/deploy.md#kernel-modules).",
 )
 MODULE_MISSING_FOR_TCP: Final = MODULE_MISSING.variant(
     "[dataplane] mss has no effect, and a veth receives no floods, because the kernel cannot load "
@@ -540,7 +542,7 @@ SERVICE_SKIPPED: Final = _declare(
     WARNING,
     "the Service {name} is not protected: {reason}",
     "change the Service, or remove its annotation",
-    "Reported only in the node's [Lease](kubernetes.md).",
+    "Reported only in the node's [Lease](../guide/kubernetes.md).",
 )
 UNKNOWN_DATA_PLANE: Final = _declare(
     "unknown_data_plane",

@@ -87,7 +87,7 @@ def read_layouts(
     if any(service.quic for service in services) and not layouts:
         raise ConfigError(
             f"{label}: a [[service]] has `quic = true`, but there is no [[quic]] table; add a "
-            "table that describes the connection ids (docs/quic.md)"
+            "table that describes the connection ids (docs/guide/quic.md)"
         )
     return tuple(layouts), warnings
 

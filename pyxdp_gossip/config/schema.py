@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Describes each configuration key: its valid values, its default, its meaning and its cost.
 
-The reader and its error messages, `config show`, `config example` and docs/configuration.md are all
+The reader and its error messages, `config show`, `config example` and configuration.md are all
 derived from these descriptions.
 """
 

@@ -72,7 +72,8 @@ KEYS: Final = {
     "protocol": Setting(PROTOCOLS, '"tcp", "udp", or a list of both.', example='"tcp"'),
     "quic": Setting(
         FLAG,
-        "Whether this service's QUIC connection ids encode the host id: [quic.md](quic.md).",
+        "Whether this service's QUIC connection ids encode the host id: "
+        "[quic.md](../guide/quic.md).",
         example="true",
         default=False,
     ),
@@ -95,7 +96,7 @@ KEYS: Final = {
     "sessions": Setting(
         SESSIONS,
         "UDP only. How sessions are detected from this host's replies: "
-        '"auto", "quic", "datagrams" or "none". See [quic.md](quic.md).',
+        '"auto", "quic", "datagrams" or "none". See [quic.md](../guide/quic.md).',
         example='"quic"',
         default=None,
         default_is='by port: `"quic"` for 443 and 853, `"none"` for DNS, SIP, IKE and others, else '

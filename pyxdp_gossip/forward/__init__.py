@@ -9,6 +9,6 @@ tunnel format.
 The entry point is `Forwarder`, which runs the decisions of the AF_XDP loop on plain bytes: it takes
 frames, and returns verdicts and frames. A forwarder has session tables, owners and templates, but
 no sockets. It therefore assumes that this host's kernel has no socket for a session; the caller can
-override that assumption. Each verdict is named after its counter, and docs/decision-table.md lists
+override that assumption. Each verdict is named after its counter, and decision-table.md lists
 the verdicts.
 """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Derives the cookie that authenticates the sender of a tunnel packet (docs/tunnel-format.md)."""
+"""Derives the cookie that authenticates the sender of a tunnel packet (tunnel-format.md)."""
 
 from __future__ import annotations
 

@@ -350,7 +350,7 @@ WORDINGS: Final[Mapping[str, Wording]] = {
         "The packet is dropped to signal the congestion to its sender (RFC 6040).",
     ),
 }
-"""Maps each step's name to its text. The steps are the rows of docs/decision-table.md."""
+"""Maps each step's name to its text. The steps are the rows of docs/internals/decision-table.md."""
 
 STEP_NO_SOCKET_LOOKUP: Final = "kernel_not_asked"
 
@@ -363,7 +363,7 @@ class Step:
         name: a stable identifier of the result, for programs (csrc/forward/steps.h).
         question: the check, worded as a question.
         answer: the result of the check.
-        reason: why the result matters, from docs/decision-table.md.
+        reason: why the result matters, from docs/internals/decision-table.md.
     """
 
     name: str
@@ -439,7 +439,7 @@ def explain(
         The explanation. Its verdict and output equal those of `Forwarder.forward`, unless
         `kernel_knows` is true.
 
-    Source: docs/decision-table.md.
+    Source: docs/internals/decision-table.md.
     """
     verdict, output, packet, found, source, question = _native.explain_steps(
         forwarder, frame, kernel_knows

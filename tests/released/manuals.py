@@ -21,6 +21,12 @@ def each_manual(*marks: pytest.MarkDecorator) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("release", [current, released])
 
 
+def page_of(release: str | None, name: str) -> Path:
+    """Returns the page with this file name, in whichever folder of the manual it is."""
+    [page] = (tree_of(release) / "docs").rglob(name)
+    return page
+
+
 def tree_of(release: str | None) -> Path:
     """Returns the built source tree of a release, or this checkout for None."""
     return build.released(release) if release else ROOT

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Writes one system's results into docs/measurements/systems.md, and keeps the other systems'."""
+"""Writes one system's results into tests/systems/systems.md, and keeps the other systems'."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pyxdp_gossip.release import RELEASE
 from tests.servers.systems import ALL_STEPS, SYSTEMS, Step, System
 from tools.paths import ROOT
 
-PAGE: Final = ROOT / "docs" / "measurements" / "systems.md"
+PAGE: Final = ROOT / "tests/systems/systems.md"
 BEGIN, END = "<!-- make test-servers writes from here -->\n", "<!-- to here -->\n"
 
 

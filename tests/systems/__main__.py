@@ -3,7 +3,7 @@
 
 On each release, it runs the README's commands on a minimal system, compiles with warnings as
 errors, and installs the built wheel on a system without a compiler. The results are written to
-docs/measurements/systems.md. All systems run on this machine's kernel; tests/servers boots theirs.
+tests/systems/systems.md. All systems run on this machine's kernel; tests/servers boots theirs.
 """
 
 from __future__ import annotations

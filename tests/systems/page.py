@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Writes the results of a run into docs/measurements/systems.md, keeping other systems' rows."""
+"""Writes the results of a run into tests/systems/systems.md, keeping other systems' rows."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 from tools.paths import ROOT
 
-PAGE: Final = ROOT / "docs" / "measurements" / "systems.md"
+PAGE: Final = ROOT / "tests/systems/systems.md"
 COLUMNS: Final = {
     "Debian": "system",
     "release": "release",

@@ -43,7 +43,7 @@ class PacketOutcome:
 class Datapath:
     """Classifies the packets that the router sends to a host, and reports events through `notify`.
 
-    It implements the TCP rows of docs/decision-table.md, without the rate limits.
+    It implements the TCP rows of docs/internals/decision-table.md, without the rate limits.
     """
 
     hosts: Mapping[int, Host]

@@ -542,7 +542,7 @@ class Simulation(VirtualAgents):
 
         The OPEN of a connection can beat that of a later one from the same port on another host, if
         its clock is ahead or its batch is stamped later. The later connection then has no open
-        entry until its next packet (docs/corner-cases.md), so it sends one.
+        entry until its next packet (docs/reference/corner-cases.md), so it sends one.
         """
         running = [host for host in self.hosts.values() if host.runs]
         is_skewed = any(host.wall_skew for host in self.hosts.values())

@@ -3,7 +3,7 @@
 
 A stand-in is the product's gossip core with its own address, sockets and sessions. It gossips only
 with the measured agent, so the work of the process grows with the hosts and not with their square.
-docs/measurements/scaling.md lists what that leaves out.
+bench/results/scaling.md lists what that leaves out.
 """
 
 from typing import Final

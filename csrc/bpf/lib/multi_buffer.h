@@ -6,7 +6,7 @@
  * appears truncated. The headers are read from the first buffer, but not every driver puts them
  * there: mlx5 with striding RQ leaves the first buffer empty above an MTU of 3498
  * (mlx5e_skb_from_cqe_mpwrq_nonlinear(), Linux 6.18). Linux 6.18 has bpf_xdp_pull_data() to move
- * the headers into that buffer. For older kernels, see docs/network.md.
+ * the headers into that buffer. For older kernels, see docs/reference/hosts.md.
  */
 #ifndef XG_BPF_MULTI_BUFFER_H
 #define XG_BPF_MULTI_BUFFER_H

@@ -4,7 +4,7 @@
  *
  * Finding a socket is not enough. A stale ESTABLISHED socket, or a socket in TIME_WAIT, must not
  * receive a segment of a newer connection with the same addresses and ports. The rules are listed
- * in docs/decision-table.md.
+ * in docs/internals/decision-table.md.
  */
 #ifndef XG_BPF_SOCKET_LOOKUP_H
 #define XG_BPF_SOCKET_LOOKUP_H

@@ -72,7 +72,7 @@ EVENTS: Final = {
     "packets lost": "an interface setting causes packet loss between the hosts",
     "path": "path MTU changed",
     "private mounts": "the BPF mount is private, so forwarding stops with the agent",
-    "problem": "a problem was detected; docs/reference.md explains its `code`",
+    "problem": "a problem was detected; docs/reference/monitoring.md explains its `code`",
     "problem over": "a problem is resolved",
     "program replaced": "the XDP program has replaced another agent's program",
     "queues": "RX queue count changed",
@@ -99,7 +99,7 @@ EVENTS: Final = {
 }
 """Maps each event name to its meaning, which is also the default `text` of its log line.
 
-Scripts match the event names, so the names stay the same across releases. docs/reference.md has
+Scripts match the event names, so the names stay the same across releases. monitoring.md has
 the same table.
 """
 

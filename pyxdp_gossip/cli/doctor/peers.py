@@ -189,7 +189,8 @@ def _evaluate_peer(
         text = f"{summary}; packets of {lost} bytes do not reach it"
         device = config.host.interface
         remedy = (
-            f"raise the MTU of the devices between the hosts to match {device}; see docs/network.md"
+            f"raise the MTU of the devices between the hosts to match {device}; see "
+            "docs/reference/hosts.md"
         )
         return Finding("others", "warning", text, remedy)
     return Finding("others", "ok", summary)

@@ -21,7 +21,7 @@ from pyxdp_gossip.linux.netlink.table_routes import ROUTE_PROTOCOL, TableRoute, 
 NAMES: Final = {"bird": "BIRD", "zebra": "FRR"}
 NETWORKD: Final = "systemd-network"  # The kernel truncates a process name to 15 bytes.
 COMMAND_TIMEOUT_S: Final = 5.0
-EXAMPLES: Final = "see the examples in docs/bgp.md"
+EXAMPLES: Final = "see the examples in docs/guide/bgp.md"
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 """Converts between bytes and messages.
 
 A datagram is a cleartext header, followed by a payload of sections. `gossip/sealing.py` encrypts
-and decrypts the payload. docs/wire-format.md has the layouts.
+and decrypts the payload. docs/internals/wire-format.md has the layouts.
 
 Sections of ownership records stay opaque here; native code decodes them (`csrc/records/`).
 """

@@ -16,7 +16,7 @@ from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.namespaces import inside
 from pyxdp_gossip.popbox.processes import python_command
 from tests.pages import code_blocks
-from tests.released.manuals import each_manual, tree_of
+from tests.released.manuals import each_manual, page_of, tree_of
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 PORT = 4000
@@ -89,7 +89,7 @@ def host_of(client, number):
 @pytest.mark.slow
 @each_manual(pytest.mark.linux61)
 def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, key_file, release):
-    box, page = make_box(hosts=2, proxy="none"), tree_of(release) / "docs/python-udp.md"
+    box, page = make_box(hosts=2, proxy="none"), page_of(release, "python-udp.md")
     servers = [start_program(box, host, key_file, page, page) for host in box.host_ids]
     for host in box.host_ids:
         peer_of(box, host)
@@ -121,7 +121,9 @@ def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, ke
 @each_manual(pytest.mark.linux61)
 def test_node_example_prints_its_events(make_box, key_file, release):
     box, tree = make_box(hosts=2, proxy="none"), tree_of(release)
-    program = start_program(box, 1, key_file, tree / "docs/python-node.md", tree / "README.md")
+    program = start_program(
+        box, 1, key_file, page_of(release, "python-node.md"), tree / "README.md"
+    )
     program.wait_until(lambda: "Synced(" in program.log.read_text(), "an event", WAIT_TIMEOUT_S)
 
 

@@ -70,7 +70,7 @@ class Script:
             servers.SERVERS[combination["server"]],
         ]  # fmt: skip
         lacks_agent = combination["state"] == "agent-down" or "agent-restarts" in self._events
-        # Without marks, only an agent can reset a dead host's clients (docs/corner-cases.md).
+        # Without marks, only an agent can reset a dead host's clients (corner-cases.md).
         has_marks = combination["file"] != "ipip"
         self._may_wait = "host-dies" in self._events and lacks_agent and not has_marks
         # The firewall of a host that only observes drops strays, as it does without agents. After a

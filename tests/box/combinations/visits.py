@@ -18,7 +18,7 @@ FIRST_PORTS: Final = range(3000, 3150)  # Each further group has the next ports.
 
 
 def _hands_off(pop: Pop, host: int) -> bool:
-    """Returns whether docs/hand-off.md promises that other hosts take this one's new clients."""
+    """Returns whether hand-off.md promises that other hosts take this one's new clients."""
     keys = pop.stage.settings[host]["dataplane"]
     is_on = bool(keys["hand_off"]) and keys.get("forward") != "observe"
     is_unnoticed = pop.hides_listener and host in pop.stage.gone

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs the commands of docs/operating.md and some of docs/diagnostics.md in a live POP.
+"""Runs the commands of operating.md and some of diagnostics.md in a live POP.
 
 Each host has its own mount namespace, so that its files have the paths that the page uses.
 """
@@ -309,7 +309,7 @@ class Operator:
 
     def change_keys(self, code: str) -> None:
         (output,) = set(self.type_on_all(code))
-        assert f"`{output.strip()}`" in (DOCS / "operating.md").read_text()
+        assert f"`{output.strip()}`" in (DOCS / "guide/operating.md").read_text()
         self.status()
         old, new = self.path(1, KEY).read_text().splitlines(keepends=True)
         for keys in (new + old, new):
@@ -429,8 +429,10 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
 
 def pages() -> str:
     """Returns operating.md, with two parts of diagnostics.md inserted after the POP's start."""
-    first_day, heading, later = (DOCS / "operating.md").read_text().partition("## Observe first")
-    commands = (DOCS / "diagnostics.md").read_text()
+    first_day, heading, later = (
+        (DOCS / "guide/operating.md").read_text().partition("## Observe first")
+    )
+    commands = (DOCS / "reference/diagnostics.md").read_text()
     history = commands.partition("## `history`")[2].partition("The agents do not record")[0]
     support = commands.partition("## `support`")[2].partition("## State files")[0]
     return first_day + history + support + heading + later

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Types the commands of docs/tutorial.md into one shell, and compares their output with the page.
+"""Types the commands of tutorial.md into one shell, and compares their output with the page.
 
-The example of docs/hand-off.md is typed before the last step, as that page tells its reader to.
+The example of hand-off.md is typed before the last step, as that page tells its reader to.
 """
 
 import re
@@ -13,7 +13,7 @@ import pytest
 
 from tests.pages import code_blocks
 from tests.released.build import PREVIOUS
-from tests.released.manuals import tree_of
+from tests.released.manuals import page_of
 from tests.waiting import WAIT_TIMEOUT_S
 from tools.paths import ROOT
 
@@ -44,13 +44,12 @@ DONE = "-- the step has ended --\n"
 
 def steps(release):
     """Returns each block of commands with its output, in the order in which a reader types them."""
-    docs = tree_of(release) / "docs"
-    tutorial, heading, last = (docs / "tutorial.md").read_text().partition("\n## 9. ")
+    tutorial, heading, last = page_of(release, "tutorial.md").read_text().partition("\n## 9. ")
     assert heading
     if release:  # `init` writes three more keys, for which the changelog has an upgrade step.
         tutorial = tutorial.replace(KEY_FILE, KEY_FILE + NEW_KEYS)
         tutorial = tutorial.replace(HAND_OFF, HAND_OFF + 'plane = "xdp"\n', 1)
-    return STEP.findall(tutorial + (docs / "hand-off.md").read_text() + last)
+    return STEP.findall(tutorial + page_of(release, "hand-off.md").read_text() + last)
 
 
 def comparable(output):
@@ -96,7 +95,7 @@ def shell(release):
 def test_tutorial_prints_what_its_page_shows(shell, tmp_path, release, has_firewall):
     _, *typed, (leave, _) = steps(release)
     if has_firewall:
-        [rules] = code_blocks(tree_of(release) / "docs/network.md", "nft")
+        [rules] = code_blocks(page_of(release, "network.md" if release else "hosts.md"), "nft")
         after_hosts = 1 + next(n for n, (text, _) in enumerate(typed) if "netns add host" in text)
         typed.insert(after_hosts, (f"for n in 1 2; do on host$n nft '{rules}'; done", ""))
     else:

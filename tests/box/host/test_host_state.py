@@ -104,6 +104,6 @@ def test_host_is_as_before_after_detach(make_box, mode):
 
 
 def test_manual_lists_what_changes():
-    text = (ROOT / "docs/network.md").read_text().partition("## What the agent changes")[2]
+    text = (ROOT / "docs/reference/hosts.md").read_text().partition("## What the agent changes")[2]
     rows = re.findall(r"^\| (.+?) \|", text.partition("\n## ")[0], re.MULTILINE)
     assert {name for row in rows for name in row.split(", ")} >= CHANGED

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Measures how often two corner cases of docs/corner-cases.md break an HTTP/3 connection.
+"""Measures how often two corner cases of docs/reference/corner-cases.md break an HTTP/3 connection.
 
 Run it as root: `python -m tests.box.http3.loss_rates {handshakes,ports} [--control]`. All rounds
 share one POP of three hosts.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that clients can migrate if Envoy and the agents are configured as in docs/quic.md."""
+"""Tests that clients can migrate if Envoy and the agents are configured as in quic.md."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.box.kept import MakeBox
 from tools import udp_programs
 from tools.paths import ROOT
 
-PAGE: Final = ROOT / "docs/quic.md"
+PAGE: Final = ROOT / "docs/guide/quic.md"
 SECTION: Final = "### Envoy\n"
 KEY: Final = "8f95f09245765f80256934e50c66207f"
 

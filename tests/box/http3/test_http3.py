@@ -59,7 +59,7 @@ def test_http3_connection_survives_nat_rebinding(make_box: MakeBox) -> None:
 def test_http3_handshakes_succeed_while_next_hops_keep_changing(
     make_box: MakeBox, server: str, may_break: int
 ) -> None:
-    """A few may fail with Envoy: a change can split a ClientHello (docs/corner-cases.md)."""
+    """A few may fail with Envoy: a change can split a ClientHello (corner-cases.md)."""
     box = make_box(hosts=HOSTS, proxy="none")
     start_servers(box, servers.SERVERS[server])
     box.start_agents(settings=SETTINGS)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs the example of docs/quic.md: its nginx server, its services, and curl as the client."""
+"""Runs the example of quic.md: its nginx server, its services, and curl as the client."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tools import udp_programs
 
 pytestmark = pytest.mark.slow
 
-PAGE: Final = "docs/quic.md"
+PAGE: Final = "docs/guide/quic.md"
 CLIENT: Final = "203.0.113.11"
 
 

@@ -23,7 +23,7 @@ from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 
-LOCAL_ROUTE = "dev lo metric 2048"  # docs/bgp.md has the same.
+LOCAL_ROUTE = "dev lo metric 2048"  # docs/guide/bgp.md has the same.
 
 
 def pop(box: LabBox, release: str | None = None) -> Bgp:

@@ -2,7 +2,7 @@
 """Runs failure scenarios ("situations") without and with agents, and compares the results.
 
 Run it as `python -m tests.box.situations`. It prints a row as each situation ends, and a full run
-also writes docs/measurements/reliability.md. A "play" is one run of a situation in a new box. The
+also writes reliability.md. A "play" is one run of a situation in a new box. The
 play without agents is the baseline for the play with agents.
 
 * `catalogue/` lists the situations by subject, and its `index.py` joins them.
@@ -116,7 +116,7 @@ def main(
     """Plays situations without and with agents. Needs root.
 
     The exit status is 1 if a row is red or could not be played, and 0 otherwise. A run of all
-    situations with `hand_off` writes docs/measurements/reliability.md after each row.
+    situations with `hand_off` writes tests/box/situations/reliability.md after each row.
     """
     chosen = select(only)
     if is_list:

@@ -113,7 +113,7 @@ def test_documented_manual_removal_leaves_nothing_attached(host: AgentHost) -> N
     agent = host.start_synced()
     agent.kill()
     agent.wait()
-    text = (ROOT / "docs/operating.md").read_text().partition("## Emergency removal")[2]
+    text = (ROOT / "docs/guide/operating.md").read_text().partition("## Emergency removal")[2]
     block = text.partition("by hand")[2].partition("```sh\n")[2].partition("```")[0]
     typed = [line.partition("#")[0].split() for line in block.splitlines()]
     names = {"/sys/fs/bpf/pyxdp-gossip/host-auto": str(host.pins), "eth0": DEVICE}

@@ -14,7 +14,7 @@ from tests.kernel.xsk_link import FAR, make_pair
 from tests.pages import code_blocks
 from tests.python_pages import follow, run_script
 from tests.released.build import PREVIOUS
-from tests.released.manuals import each_manual, tree_of
+from tests.released.manuals import each_manual, page_of, tree_of
 from tests.waiting import WAIT_TIMEOUT_S
 
 # The pages use fixed names and the default paths, so each test gets its own. The namespaces end
@@ -32,9 +32,10 @@ exec cat
 @pytest.fixture
 def machine(tmp_path, release):
     """Yields the prefix for commands on a machine that has only the links of the manual."""
-    docs = tree_of(release) / "docs"
-    test_link = next(block for block in code_blocks(docs / "python.md", "sh") if "veth" in block)
-    veth_pair = code_blocks(docs / "python-frames.md", "sh")[0]
+    test_link = next(
+        block for block in code_blocks(page_of(release, "python.md"), "sh") if "veth" in block
+    )
+    veth_pair = code_blocks(page_of(release, "python-frames.md"), "sh")[0]
     command = ["unshare", "--net", "--mount", "--propagation=private", "sh", "-ec", MACHINE]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdout.readline() == b"ready\n"
@@ -46,7 +47,7 @@ def machine(tmp_path, release):
 @pytest.mark.parametrize("topic", ["udp", "frames", pytest.param("node", marks=pytest.mark.slow)])
 @each_manual(pytest.mark.linux61)
 def test_python_page_shows_the_output_of_its_programs(machine, tmp_path, topic, release):
-    assert follow(tree_of(release) / f"docs/python-{topic}.md", tmp_path, machine) > 0
+    assert follow(page_of(release, f"python-{topic}.md"), tmp_path, machine) > 0
 
 
 @pytest.mark.slow

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests, with real sockets, each row of docs/decision-table.md that needs a kernel."""
+"""Tests, with real sockets, each row of docs/internals/decision-table.md that needs a kernel."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests the XDP program on a kernel whose memory it may not read (lockdown=confidentiality).
 
-The rows of docs/decision-table.md about half-open and TIME_WAIT sockets must still hold.
+The rows of docs/internals/decision-table.md about half-open and TIME_WAIT sockets must still hold.
 tests/vm/guest61/test_lockdown.py shows in a guest that such a kernel loads the programs.
 """
 

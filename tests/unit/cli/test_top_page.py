@@ -91,7 +91,7 @@ def test_long_table_is_truncated_with_a_note() -> None:
 
 def test_manual_pictures_have_the_current_columns() -> None:
     pictures = ROOT / "docs" / "pictures"
-    pages = (ROOT / "README.md").read_text() + (ROOT / "docs" / "operating.md").read_text()
+    pages = (ROOT / "README.md").read_text() + (ROOT / "docs/guide/operating.md").read_text()
     commands = {
         "status": (status_view.COLUMNS, status_view.SERVICE_COLUMNS),
         "top": (HOST_COLUMNS, SERVICE_COLUMNS),

@@ -92,7 +92,7 @@ def test_every_verdict_has_a_golden_packet_or_needs_a_kernel() -> None:
 
 
 def test_decision_table_names_every_verdict_and_only_existing_tests() -> None:
-    page = (ROOT / "docs" / "decision-table.md").read_text()
+    page = (ROOT / "docs/internals/decision-table.md").read_text()
     code = set(re.findall(r"`([^`]+)`", page))
     assert all_verdicts() - code == set()
     tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("*.py"))

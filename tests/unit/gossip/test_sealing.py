@@ -205,7 +205,7 @@ def test_replay_guard_memory_is_bounded_for_all_host_ids() -> None:
     finally:
         tracemalloc.stop()
     assert guard.senders == SENDERS_OPEN
-    assert used < 30_000_000  # the limit that docs/wire-format.md states
+    assert used < 30_000_000  # the limit that docs/internals/wire-format.md states
 
 
 def test_first_key_encrypts_and_every_key_decrypts() -> None:

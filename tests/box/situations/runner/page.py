@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Generates docs/measurements/reliability.md from the rows of this run and of earlier runs."""
+"""Generates tests/box/situations/reliability.md from the rows of this run and of earlier runs."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.box.situations.runner.row import Row
 from tests.box.situations.runner.situation import MIX, Situation
 from tools.paths import ROOT
 
-PAGE: Final = ROOT / "docs" / "measurements" / "reliability.md"
+PAGE: Final = ROOT / "tests/box/situations/reliability.md"
 MIX_TABLE: Final = "\n".join([
     "| " + " | ".join(group.name for group in MIX) + " |",
     "|--:" * len(MIX) + "|",
@@ -24,7 +24,7 @@ INTRODUCTION: Final = f"""\
 # Tested failures
 
 `make situations` plays each situation below twice, on identical POPs in network namespaces
-([the box](../../tests/box/README.md)): once without agents, and once with them. Then it writes this
+([the box](../README.md)): once without agents, and once with them. Then it writes this
 page. It ends with status 1 if a row is red. The agents have the file that `init` writes, with
 `hand_off`. If a situation needs other settings, its row names them.
 
@@ -47,7 +47,7 @@ host do so in both plays, because they send nothing. |
 | last column | *Red*: a connection survived only without agents; or it was reset although its \
 owner had the socket and was not unreachable for `silence_s`; or an answer was wrong; or a client \
 waited more than {ALLOWED_DELAY_S:g} s longer than without agents. *Limit*: clients waited longer, \
-and [limits.md](../limits.md#clients-that-wait) says why, and what to do. |
+and [limits.md](../../../docs/guide/limits.md#clients-that-wait) says why, and what to do. |
 
 The situations *UDP* add QUIC clients that are busy, are idle, clear the fixed bit, change their
 connection ids, or migrate; clients with a fixed port, which count as broken if another host
@@ -65,7 +65,7 @@ longest with agents, the second with the second, and so on. Waits on the slow li
 proxy are not compared. Nor is the survival of a client on the slow link whose host is away for
 `silence_s` or longer: chance decides whether it sends meanwhile. If a client's own path loses a
 segment, and its retransmission ends the wait, the time between the two is not compared.
-[`make chaos`](../../tests/README.md#random-failures) applies the same rules to random failures.
+[`make chaos`](../../README.md#random-failures) applies the same rules to random failures.
 
 A row is also red if packets circle: if the hosts forward, flood or hand off more than three times
 as many packets as the clients sent. And it is red if an agent logs a problem that none of the
@@ -148,7 +148,13 @@ def _table(title: str, group: Sequence[Situation], lines: Mapping[str, str]) -> 
 
 
 def _line(row: Row, situation: Situation) -> str:
-    mark = RED if row.is_red else "[limit](../limits.md#clients-that-wait)" if row.limits else ""
+    mark = (
+        RED
+        if row.is_red
+        else "[limit](../../../docs/guide/limits.md#clients-that-wait)"
+        if row.limits
+        else ""
+    )
     cells = [*row.without.cells(), *row.with_agents.cells(), mark]
     return f"| **{row.name}**: {description(situation)} | " + " | ".join(cells) + " |"
 

@@ -63,7 +63,7 @@ class Row:
     Attributes:
         harmed: The number of connections that survived only without agents.
         reasons: The reasons why the row is red (failed).
-        limits: The longer waits that docs/limits.md explains, and what the agents have reported.
+        limits: The longer waits that limits.md explains, and what the agents have reported.
     """
 
     name: str

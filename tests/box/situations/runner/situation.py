@@ -158,7 +158,7 @@ class Situation:
         late: The hosts that have no agent until an event starts one.
         is_busy: Whether the situation needs both CPUs, so that no other runs in parallel.
         crowd: The module that runs the clients.
-        may_wait: The groups of clients that may wait too long, for a reason in docs/limits.md.
+        may_wait: The groups of clients that may wait too long, for a reason in limits.md.
         problems: The problem codes that are expected, besides those that its actions cause
             (`problems.causes`). It is None if an action judges the problems.
         needs_hand_off: Whether the situation is left out of a run without `hand_off`.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that the log events agree between the source, the event list and docs/reference.md."""
+"""Tests that the log events agree between the source, the event list and monitoring.md."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pyxdp_gossip.agent.log.events import EVENTS
 from tests import log_calls
 from tools.paths import ROOT
 
-PAGE = ROOT / "docs" / "reference.md"
+PAGE = ROOT / "docs/reference/monitoring.md"
 
 
 def test_every_log_call_uses_a_listed_event() -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Checks the C digests against a Python implementation of the formula in docs/wire-format.md."""
+"""Checks the C digests against a Python implementation of the formula in wire-format.md."""
 
 from __future__ import annotations
 
