@@ -30,7 +30,7 @@ NATIVE_SOURCES := $(wildcard csrc/*/*.c csrc/*/*.h csrc/bpf/lib/*.h) \
 	test-first-day quick-setup test-setup test-zerocopy guest udp-servers released sim lint \
 	stubs pictures docs bench bench-setup report scaling situations combinations chaos wheel \
 	deb image test-systems test-servers test-cluster cluster-programs manifest fuzz release \
-	clean bench-nic first-day-package first-day-disk full-variants test-linux61
+	clean bench-nic first-day-package first-day-disk full-variants test-linux61 release-notes
 
 ## List the targets.
 help:
@@ -368,6 +368,12 @@ release: cluster-programs
 	@mkdir -p "$(DIST)/$(RELEASE)" && rm -f "$(DIST)/$(RELEASE)"/pyxdp[-_]gossip*
 	@mv $(STAGE)/* "$(DIST)/$(RELEASE)"
 	@ls "$(DIST)/$(RELEASE)"/*
+
+## Print this release's section of the changelog.
+release-notes:
+	@awk '/^## / { inside = $$2 == "$(RELEASE)"; next } inside { print; found = 1 } \
+		END { exit !found }' CHANGELOG.md || \
+		{ echo "CHANGELOG.md has no section for $(RELEASE)" >&2; exit 1; }
 
 # Writes tests/systems/systems.md. SYSTEMS=trixie tests one system.
 SYSTEMS ?= bookworm,trixie,testing

@@ -26,7 +26,8 @@ jobs:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make -s release-notes > "$RUNNER_TEMP/notes.md"
       - run: make release TAG="$GITHUB_REF_NAME"
-      - run: gh release create "$GITHUB_REF_NAME" --draft --notes-file CHANGELOG.md dist/*/*
+      - run: gh release create "$GITHUB_REF_NAME" --draft --notes-file "$RUNNER_TEMP/notes.md" dist/*/*
         env:
           GH_TOKEN: ${{ github.token }}

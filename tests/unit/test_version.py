@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import itertools
+import os
 import subprocess
 from pathlib import Path
 
@@ -54,3 +55,24 @@ def test_release_is_refused_for_the_tag_of_another_version() -> None:
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 2
     assert f"has the version {RELEASE}" in done.stderr
+
+
+def test_workflow_publishes_only_this_releases_notes(tmp_path: Path) -> None:
+    workflow = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())
+    commands = [step.get("run", "") for step in workflow["jobs"]["release"]["steps"]]
+    # This function stands in for GitHub's client, and prints the file that it would publish.
+    script = ['gh() { while [ "$1" != --notes-file ]; do shift; done; cat "$2"; }']
+    script += [command for command in commands if "notes" in command]
+    environment = {"PATH": os.environ["PATH"], "RUNNER_TEMP": str(tmp_path)}
+    argv = ["sh", "-ec", "\n".join(script)]
+    notes = subprocess.check_output(argv, cwd=ROOT, env=environment, text=True)
+    sections = (ROOT / "CHANGELOG.md").read_text().split("\n## ")
+    [own] = [section for section in sections if section.startswith(f"{RELEASE} (")]
+    assert notes.strip() == own.partition("\n")[2].strip()
+
+
+def test_release_without_a_section_gets_no_notes() -> None:
+    command = ["make", "-s", "release-notes", "RELEASE=0.0.1"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == 2
+    assert "no section for 0.0.1" in done.stderr
