@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Compares the headline figures of the README and of measurements.md with the generated results."""
+
+from __future__ import annotations
+
+import re
+
+from tools.paths import ROOT
+
+PAGE = (ROOT / "docs/measurements.md").read_text()
+BENCHMARKS = (ROOT / "bench/results/benchmarks.md").read_text()
+SITUATIONS = (ROOT / "tests/box/situations/reliability.md").read_text()
+
+
+def section(page: str, heading: str) -> str:
+    """Returns the text between a heading and the next one."""
+    return page.split(f"# {heading}\n")[1].partition("\n#")[0]
+
+
+def rows(text: str) -> list[list[str]]:
+    """Returns the cells of all tables' rows, without their headers."""
+    bodies = re.findall(r"^\|[-:|]+\n((?:\|.*\n)+)", text, re.MULTILINE)
+    lines = "".join(bodies).splitlines()
+    return [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines]
+
+
+def test_costs_are_rows_of_the_benchmarks() -> None:
+    shown, measured = rows(section(PAGE, "Costs")), [row[:6] for row in rows(BENCHMARKS)]
+    assert shown
+    assert [row for row in shown if row not in measured] == []
+
+
+def test_broken_connections_are_those_of_the_situations() -> None:
+    played = {row[0].split("**")[1]: row for row in rows(SITUATIONS) if row[0].startswith("**")}
+    shown = rows(section(PAGE, "Failures"))
+    assert shown
+    for name, without, with_agents in shown:
+        row = played[f"real size: {name}"]
+        assert (without, with_agents) == (row[1], row[4])
+
+
+def test_each_red_row_is_shown() -> None:
+    def items(text: str) -> list[str]:
+        return re.findall(r"^\* .*", text, re.MULTILINE)
+
+    failing = section(PAGE, "The failing rows")
+    assert items(failing) == items(section(SITUATIONS, "Red"))
+    assert f"{SITUATIONS.count(': RED: ')} of the generated" in failing.replace("Two", "2")
+
+
+def test_readme_rounds_the_measured_costs() -> None:
+    costs = {row[0]: row for row in rows(section(PAGE, "Costs"))}
+
+    def percent(what: str) -> str:
+        return f"{1 - float(costs[f'{what}, compared with no XDP program'][5]):.0%}"[:-1]
+
+    def times(what: str) -> str:
+        return f"{float(costs[f'{what}, compared with the same job in DPDK'][5]):.1f}"
+
+    lookup = costs["IPv4, 1,000,000 sessions, 100 % hits"]
+    expected = [
+        [percent("the same")],
+        [percent("new HTTPS connections"), percent("requests")],
+        [times("XDP program"), times("AF_XDP loop")],
+        [times("`Forwarder.run`")],
+        [f"{float(lookup[1]):.0f}", f"{float(lookup[4]):.0f}"],
+    ]
+    text = section((ROOT / "README.md").read_text(), "What it costs")
+    assert [re.findall(r"\d[\d.]*", " ".join(row[1:])) for row in rows(text)] == expected
+    [under_traffic] = [row for row in rows(section(PAGE, "Memory")) if row[0] == "under traffic"]
+    assert f"about {under_traffic[-1]} MiB" in text
