@@ -13,6 +13,7 @@
  * if the inner one is. The NIC then gives no verdict, and the stack drops the packet.
  *
  * encapsulation.h defines the formats. Each runs over IPv4 or IPv6, with or without a VLAN tag.
+ * The code has a variant for each combination, so that all lengths are constants.
  */
 #ifndef XG_HEADER_TEMPLATE_H
 #define XG_HEADER_TEMPLATE_H

@@ -2,6 +2,11 @@
 /*
  * Defines the two notes by which the XDP program passes its result to the AF_XDP loop.
  *
+ * The XDP program cannot leave the lookup to the loop, because it has the rate limits, and because
+ * a frozen loop would then delay new local sessions. So a frame that waits for the loop goes to the
+ * owner that its session had on arrival. No header template may change in place, because a waiting
+ * note may refer to it.
+ *
  * A note replaces the frame's Ethernet header, and names the outer headers. An ordinary stray's has
  * all that they depend on. The other is for fragments, oversized packets and packets with a mark.
  *

@@ -9,6 +9,13 @@
  * This path has no rule of its own. It gives the general path's result, or returns XG_NO_VERDICT
  * before it has counted anything or changed the frame. Its only other effects, on a mark and on a
  * retransmission entry, are idempotent. tests/kernel/xdp/test_header_prediction.py compares both.
+ * A new rule for such segments must therefore be added to both paths.
+ *
+ * The flow slot is always fetched, because fetching it on demand costs the host's own packets more
+ * than it saves strays. A stray thus reads that slot and its retransmission entry besides the
+ * table, which a plain load balancer does not. They keep local sessions local, and find dead
+ * owners. A segment that needs a socket lookup, as behind NAT, is hashed and looked up twice. So is
+ * a stray in generic mode.
  */
 #ifndef XG_BPF_HEADER_PREDICTION_H
 #define XG_BPF_HEADER_PREDICTION_H

@@ -12,6 +12,9 @@ the agent should not keep it. This rules out libbpf's weak symbols, for two reas
 
 So the program has placeholders, which csrc/io/kfunc_linker.h replaces, and this module keeps the
 descriptor. No program may name a type that the oldest supported kernel lacks.
+
+As a result, only this package's loader can load `redirect.bpf.o`. If the module is loaded after the
+agent has dropped the capability, the agent must restart to use it.
 """
 
 from __future__ import annotations

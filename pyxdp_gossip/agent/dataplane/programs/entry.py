@@ -4,7 +4,11 @@
 A restart, a table's growth and the first UDP service each load a new XDP program. Giving that
 program to the driver would restart the NIC on some drivers (bnxt_xdp_set(), mana_xdp_set()), and a
 bond would never free the old one (bond_xdp_set() in Linux 6.12). An update of the array is atomic,
-and does not involve the driver.
+and does not involve the driver. That matters because all hosts' tables grow in the same second.
+
+The entry itself is replaced only if `next_program` changes the multi-buffer setting, or if a veth
+or `vmxnet3` may have lost it. Its price is one more tail call for each packet. `bpftool prog` lists
+two programs named `xg_redirect`, and only the larger one has the tables.
 
 The kernel empties a program array once it has no open descriptor and no pin (bpf_map_put_uref() in
 kernel/bpf/syscall.c). The entry then passes all packets.
