@@ -43,7 +43,7 @@ def test_rolling_reboot_breaks_no_connection(make_box: MakeBox) -> None:
     with clients(box) as result, announcer(box):
         time.sleep(2)
         for host in box.host_ids:
-            assert "no session is left" in box.output(host, "drain", "--wait")
+            assert "no session is left" in box.output(host, "drain", "--wait").lower()
             box.kill_host(host)
             box.boot_host(host)
             box.agent(host).spawn()

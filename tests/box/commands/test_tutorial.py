@@ -39,6 +39,10 @@ $stock
 KEY_FILE = 'key_file = "gossip.key"\n'
 NEW_KEYS = 'group = "239.192.7.1:6079"\nmembers = ["10.8.0.11"]\n'
 HAND_OFF = "hand_off = true\n"
+DRAINED = (
+    "Drained: you can stop the proxy. "
+    "Before you stop the machine, check that the router has withdrawn its route."
+)
 DONE = "-- the step has ended --\n"
 
 
@@ -49,6 +53,7 @@ def steps(release):
     if release:  # `init` writes three more keys, for which the changelog has an upgrade step.
         tutorial = tutorial.replace(KEY_FILE, KEY_FILE + NEW_KEYS)
         tutorial = tutorial.replace(HAND_OFF, HAND_OFF + 'plane = "xdp"\n', 1)
+        tutorial = re.sub(r"(?m)^no session is left; .*", DRAINED, tutorial)  # It was reworded.
     return STEP.findall(tutorial + page_of(release, "hand-off.md").read_text() + last)
 
 

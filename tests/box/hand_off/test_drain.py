@@ -44,7 +44,7 @@ def test_drain_with_static_routes(make_box):
         pop.box.set_next_hops([2])
         done = pop.box.command(1, "drain", "--wait-router")
         assert done.returncode == 0
-        assert "the machine may stop" in done.stdout
+        assert "Drained: you can stop the proxy. Before you stop the machine, check" in done.stdout
         pop.box.kill_host(1)
         clients.wait_opened(20)
         assert not clients.finish().failed

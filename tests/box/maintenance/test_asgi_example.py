@@ -133,7 +133,7 @@ def test_deployment_fails_no_new_connection_and_breaks_none_of_another_host(
         asked.unlink()
         wait_for(has_ended, "the deployment's end")
         assert deploy.popen.returncode == 0, deploy.log_tail()
-        assert "the proxy may stop" in deploy.log.read_text()
+        assert re.search("the proxy may stop|you can stop the proxy", deploy.log.read_text())
         assert not clients.finish().failures
     wait_for(lambda: get_on(box, 1, "/health")[0] == 200, "the health endpoint")
     metrics = get_on(box, 1, "/metrics")[1]
