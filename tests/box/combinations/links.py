@@ -20,7 +20,7 @@ MERGES: Final = """ethtool -K {device} gro on
 unshare -m sh -ec 'mount -t sysfs sysfs /sys
   echo 50000 > /sys/class/net/{device}/gro_flush_timeout'
 """
-# It admits the services, and of the agents' traffic only what docs/reference/hosts.md lists.
+# It admits the services, and of the agents' traffic only what docs/guide/deploy.md lists.
 FIREWALL: Final = """nft -f - <<'END'
 table inet firewall {{
  chain input {{

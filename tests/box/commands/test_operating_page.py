@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs the commands of operating.md and some of diagnostics.md in a live POP.
+"""Runs the commands of deploy.md and operating.md, and some of diagnostics.md, in a live POP.
 
 Each host has its own mount namespace, so that its files have the paths that the page uses.
 """
@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import sys
 import time
+import tomllib
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -51,6 +52,7 @@ CONNECTIONS = 60
 SHORT = 8  # The requests of a short connection, which lasts one or two seconds.
 REPORTS = 4  # The crowd reports every 0.25 s, and each client sends at least every 0.3 s.
 RECIPES = "tests/box/maintenance/test_recipes.py"
+PACKAGE = "tests/kernel/packaging/test_package.py"
 CONFIG, KEY = "etc/pyxdp-gossip/pop.toml", "etc/pyxdp-gossip/gossip.key"
 
 MACHINE = """
@@ -116,6 +118,9 @@ class Operator:
         ran = self.run(host, code)
         assert ran.returncode == 0, f"host {host}: {code}"
         return ran.stdout
+
+    def type_on_first(self, code: str) -> str:
+        return self.type(1, code)
 
     def type_on_all(self, code: str) -> list[str]:
         return [self.type(host, code) for host in self.box.host_ids]
@@ -200,14 +205,27 @@ class Operator:
         self.copy_key()
 
     def init(self, code: str) -> None:
-        """Runs `init` on one host, removes all services but one, and copies both files."""
+        """Runs `init` on one host, and removes all services but one."""
         self.type(1, code)
         head, _, found = self.path(1, CONFIG).read_text().partition("[[service]]")
         assert names.VIP4 in found
         service = f'vip = "{names.VIP4}"\nport = {names.VIP_PORT}\nprotocol = "tcp"\n'
-        for host in self.box.host_ids:
-            self.path(host, CONFIG).write_text(f"{head}[[service]]\n{service}")
-        self.copy_key()
+        self.path(1, CONFIG).write_text(f"{head}[[service]]\n{service}")
+
+    def finish_file(self, code: str) -> None:
+        """Installs the page's file, which must be that of `init` with a second member."""
+        written = tomllib.loads(self.path(1, CONFIG).read_text())
+        written["gossip"]["members"].append(names.host_address(2).ipv4)
+        assert tomllib.loads(code) == written
+        self.path(1, CONFIG).write_text(code)
+
+    def copy_folder(self, code: str) -> None:
+        """Runs the page's loop, with a local copy into the other host's files in place of `scp`."""
+        root = {names.host_address(host).ipv4: self.path(host, "") for host in self.box.host_ids}
+        cases = " ".join(f"{address}) to={path};;" for address, path in root.items())
+        self.type(
+            1, f'scp() {{ case ${{3%:*}} in {cases} esac; cp $1 $2 "${{to:?}}${{3#*:}}"; }}\n{code}'
+        )
 
     def enable(self, _code: str = "") -> None:
         """Starts all agents, and then routes by their ready files, as the page's next step does."""
@@ -380,9 +398,14 @@ class Operator:
 
 PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("pyxdp-gossip assess ", Operator.assess),
+    ("apt install ./", PACKAGE),
+    ("ip addr replace ", Operator.type_on_all),
+    ("table inet filter", "tests/kernel/network/test_firewall.py"),
     ("pyxdp-gossip init", Operator.init),
-    ("pyxdp-gossip config check FILE", Operator.type_on_all),
-    ("validate: pyxdp-gossip config check --as ", Operator.type_on_all),
+    ("[gossip]", Operator.finish_file),
+    ("pyxdp-gossip config check FILE", Operator.type_on_first),
+    ("validate: pyxdp-gossip config check --as ", Operator.type_on_first),
+    ("for host in 10.8.0.12 ", Operator.copy_folder),
     ("pyxdp-gossip doctor", Operator.type_on_all),
     ("systemctl enable --now pyxdp-gossip", Operator.enable),
     ("pyxdp-gossip status", Operator.status),
@@ -396,8 +419,12 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("[gossip]", Operator.without_multicast),
     ("systemctl stop pyxdp-gossip", "tests/servers/steps.py"),
     ("pyxdp-gossip upgrade", Operator.upgrade),
+    ("journalctl -u pyxdp-gossip -p warning", "tests/unit/cli/test_daemon.py"),
+    ("pyxdp-gossip top", Operator.top),
+    ("pyxdp-gossip export", Operator.export),
     ("pyxdp-gossip drain ", Operator.drain),
     ("pyxdp-gossip sessions", Operator.type_on_all),
+    ('(for host in $HOSTS; do\n    ssh $host "pyxdp-gossip drain && systemctl reload ', RECIPES),
     ("pyxdp-gossip drain --wait-router --deadline 600 && ", Operator.retire),
     ("pyxdp-gossip forget N", Operator.forget),
     ("pyxdp-gossip drain --wait-router --deadline ", Operator.scale_in),
@@ -405,7 +432,7 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("(for host in $HOSTS", RECIPES),
     ("systemctl restart", Operator.restart),
     ("pyxdp-gossip upgrade", Operator.upgrade),
-    ("apt install --allow-downgrades ", "tests/kernel/packaging/test_package.py"),
+    ("apt install --allow-downgrades ", PACKAGE),
     ("pyxdp-gossip keygen --add gossip.key", Operator.add_key),
     ("pyxdp-gossip reload", Operator.change_keys),
     ("pyxdp-gossip status", Operator.status),
@@ -416,10 +443,9 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("pyxdp-gossip detach", Operator.detach),
     ("pyxdp-gossip leave", Operator.leave),
     ("touch /run/pyxdp-gossip/ready", Operator.touch),
+    ("apt remove", PACKAGE),
+    ("apt purge", PACKAGE),
     ("rm -r /sys/fs/bpf/pyxdp-gossip/host-auto", "tests/kernel/cli/test_detach.py"),
-    ("journalctl -u pyxdp-gossip -p warning", "tests/unit/cli/test_daemon.py"),
-    ("pyxdp-gossip top", Operator.top),
-    ("pyxdp-gossip export", Operator.export),
     ("systemctl restart", "tests/box/agents/test_restart_at_once.py"),
     ("systemctl stop", "tests/servers/steps.py"),
     ("pyxdp-gossip detach", Operator.signals),
@@ -428,10 +454,9 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
 
 
 def pages() -> str:
-    """Returns operating.md, with two parts of diagnostics.md inserted after the POP's start."""
-    first_day, heading, later = (
-        (DOCS / "guide/operating.md").read_text().partition("## Observe first")
-    )
+    """Returns both guides, with two parts of diagnostics.md inserted after the POP's start."""
+    guides = (DOCS / "guide/deploy.md").read_text() + (DOCS / "guide/operating.md").read_text()
+    first_day, heading, later = guides.partition("## Observe first")
     commands = (DOCS / "reference/diagnostics.md").read_text()
     history = commands.partition("## `history`")[2].partition("The agents do not record")[0]
     support = commands.partition("## `support`")[2].partition("## State files")[0]

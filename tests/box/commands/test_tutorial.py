@@ -100,7 +100,7 @@ def shell(release):
 def test_tutorial_prints_what_its_page_shows(shell, tmp_path, release, has_firewall):
     _, *typed, (leave, _) = steps(release)
     if has_firewall:
-        [rules] = code_blocks(page_of(release, "network.md" if release else "hosts.md"), "nft")
+        [rules] = code_blocks(page_of(release, "network.md" if release else "deploy.md"), "nft")
         after_hosts = 1 + next(n for n, (text, _) in enumerate(typed) if "netns add host" in text)
         typed.insert(after_hosts, (f"for n in 1 2; do on host$n nft '{rules}'; done", ""))
     else:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that a firewall with the rules of hosts.md admits IGMP queries and IPv6 clients."""
+"""Tests that a firewall with the rules of deploy.md admits IGMP queries and IPv6 clients."""
 
 import re
 import socket
@@ -18,7 +18,7 @@ GENERAL_QUERY = bytes.fromhex("11 64 ee9b 00000000")  # RFC 2236, section 2
 
 @pytest.mark.parametrize("has_rule", [True, False])
 def test_igmp_query_arrives_only_with_the_manuals_rule(netns, tmp_path, has_rule):
-    [rule] = re.findall(r"In nftables: `(.*?)`", (ROOT / "docs/reference/hosts.md").read_text())
+    [rule] = re.findall(r"In nftables: `(.*?)`", (ROOT / "docs/guide/deploy.md").read_text())
     rules = (FILES / "firewall.nft").read_text()
     (tmp_path / "rules").write_text(rules if has_rule else rules.replace(rule, ""))
     host, switch = netns("h"), netns("s")
@@ -42,7 +42,7 @@ def test_igmp_query_arrives_only_with_the_manuals_rule(netns, tmp_path, has_rule
 
 
 def test_manuals_firewall_admits_ipv6_clients(netns, tmp_path):
-    [rules] = code_blocks("docs/reference/hosts.md", "nft")
+    [rules] = code_blocks("docs/guide/deploy.md", "nft")
     (tmp_path / "rules").write_text(rules)
     host, client = netns("h"), netns("c")
     host.exec(f"nft -f {tmp_path / 'rules'}")

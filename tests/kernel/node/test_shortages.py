@@ -118,7 +118,7 @@ def test_full_conntrack_accuses_no_peer_but_a_firewall_does(hosts, tmp_path, mon
 
 
 def test_documented_firewall_needs_no_conntrack_for_gossip_or_probes(hosts: Pair) -> None:
-    [rules] = re.findall(r"```nft\n(.*?)```", (ROOT / "docs/reference/hosts.md").read_text(), re.S)
+    [rules] = re.findall(r"```nft\n(.*?)```", (ROOT / "docs/guide/deploy.md").read_text(), re.S)
     nft(hosts[0], rules.replace("6079", "7946") + DROP_TRACKED)  # These hosts gossip on 7946.
     with both(hosts) as (node, other):
         other.stop(stay_attached=True)
