@@ -31,6 +31,7 @@ That peer's departure does not end the failure, because `leave` keeps its route.
 drain, and then counts the peers whose reply shows that they neither drain nor want to. Of two hosts
 that ask at once, at least one therefore sees the other's request, however late the datagrams are.
 If each needs the other, the one with the higher id is refused, and the other then proceeds.
+Every service counts for a drain, also one with `check = "none"`.
 
 tests/unit/agent/announce/test_whole_pop.py checks these rules for all states of small POPs, and
 test_sequences.py beside it for sequences of events.

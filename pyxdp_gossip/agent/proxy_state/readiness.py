@@ -55,7 +55,7 @@ class Readiness:
         self._is_forced = True
 
     def update(self, now: int, *, is_up: bool, others: int, expect: int | None) -> None:
-        """Evaluates the wait again. Call it only after the join.
+        """Evaluates the wait again. Call it only after the join, which may have ended partial.
 
         Args:
             is_up: whether at least one interface is up.
