@@ -40,11 +40,12 @@ def lines() -> Iterator[str]:
         yield "|---|---|---|---|---|"
         for key, row in table.keys.items():
             default = "required" if row.is_required else f"`{toml_of(row.default)}`"
+            default, example = row.default_is or default, f"`{row.example}`"
             meaning = f"{row.meaning} *Live.*" if row.is_live else row.meaning
             cells = (
                 f"`{key}`",
-                f"`{row.example}`",
-                row.default_is or default,
+                "" if example == default else example,
+                default,
                 meaning,
                 row.price,
             )

@@ -326,7 +326,7 @@ VIP_GONE: Final = _declare(
     "keep the VIP local with a permanent route: `ip route add local VIP dev lo metric 2048`",
     "See [bgp.md](../guide/bgp.md#if-you-announce-the-address-itself). With `[announce]`, also "
     "reported "
-    "for a VIP that this host [never had](../guide/bgp.md#when-a-host-lacks-a-vip).",
+    "for a VIP that this host [never had](../internals/serving.md#when-a-host-lacks-a-vip).",
 )
 VIP_MISSING: Final = VIP_GONE.variant(
     "this host cannot receive the packets for {vips}: it has no such address, local route or NAT "
@@ -465,7 +465,8 @@ ANSWERS_UNSEEN: Final = _declare(
     "leave through no configured interface",
     "route the replies through a configured interface, or add theirs to [host] interfaces; if the "
     'service never replies, set `sessions = "none"`',
-    "Another [tc filter](../guide/quic.md#the-egress-program) can also cause this.",
+    "Before Linux 6.6, [another tc filter](hosts.md#other-tc-filters) may hide the replies from "
+    "the agent's egress program. The message then names that filter.",
 )
 ANSWERS_UNSEEN_BEHIND_FILTER: Final = ANSWERS_UNSEEN.variant(remedy="{remedy}")
 TABLE_FULL: Final = {

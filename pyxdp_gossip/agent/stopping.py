@@ -4,6 +4,9 @@
 A supervisor sends the same signal for a restart as for a stop, and the host stays a next hop in
 both cases. Without the programs, its kernel would reset the other hosts' clients. So unless
 `[host] on_stop` is set, the programs are detached only by Ctrl-C, or if no other host needs them.
+
+If all agents leave the POP at once, clients whose packets arrive at other hosts are reset within 7
+seconds instead of 3.
 """
 
 from __future__ import annotations

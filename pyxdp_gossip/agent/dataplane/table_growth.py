@@ -11,6 +11,8 @@ stages:
 
 Both maps are complete during the last stage. The XDP program is replaced behind its entry program
 (programs/entry.py), so the driver is not involved and no packet is lost.
+
+In libxdp's dispatcher, a growth pauses the agent for one program load.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Finds what receives each service's connections on this host: a listener, or a NAT rule."""
+"""Finds what receives each service's connections on this host: a listener, or a NAT rule.
+
+With `hand_off`, a peer that is about to drain learns at once that this host's proxy has stopped.
+Without it, that takes about two seconds, the interval of the poll.
+"""
 
 from __future__ import annotations
 

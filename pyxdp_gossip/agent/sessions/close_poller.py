@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Polls the sessions whose close the kernel may not report, in round-robin order."""
+"""Polls the sessions whose close the kernel may not report, in round-robin order.
+
+Before Linux 6.12, no event reports the end of a connection that is older than the host's first
+agent. The agent polls 10,000 of them a minute. Until it has found the end, late packets still go to
+this host, which resets them.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Expires idle UDP sessions. The BPF programs learn UDP sessions from this host's replies."""
+"""Expires idle UDP sessions. The BPF programs learn UDP sessions from this host's replies.
+
+A QUIC packet that no host has recorded is flooded for 0.4 s before the local server gets it, so its
+client retransmits. This happens once, for example to a connection that was idle when the agents
+first started.
+
+While this agent is down, the UDP clients of a host that crashes keep being forwarded to it. UDP has
+no retransmission that would show a missing reply, and a live owner sends its replies directly. To
+test the owner, the XDP program would have to divert datagrams of healthy sessions, because it
+cannot copy one.
+"""
 
 from __future__ import annotations
 

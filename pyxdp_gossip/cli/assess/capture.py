@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Detects clients that send on connections unknown to this host, using csrc/bpf/assess.bpf.c."""
+"""Detects clients that send on connections unknown to this host, using csrc/bpf/assess.bpf.c.
+
+A QUIC client counts if it continues a connection that did not open on this host. That count begins
+only after 30 seconds, in which the program sees the connections that are already open.
+"""
 
 from __future__ import annotations
 

@@ -44,7 +44,14 @@ NO_CONFIG = (
 def doctor_command(config: Path | None, interface: str | None, json_path: Path | None) -> None:
     """Each check prints ok, warning or problem. Nothing is changed or attached.
 
-    Exit status 1: there is a problem.
+    The findings apply to the user, network namespace, cgroup and mounts with which it runs, so run
+    it as the agent runs. The state of the other hosts comes from the local agent. If none runs,
+    they are queried for at most two seconds, without joining the POP.
+
+    A missing listener is a problem if the agent has stopped while the host was in service, and
+    otherwise a warning.
+
+    Exit status 1: there is a problem. Exit status 2: the configuration is invalid.
     """
     if config is None and interface is None and os.path.lexists(DEFAULT_CONFIG):
         config = DEFAULT_CONFIG

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Implements the `doctor` check for listeners on a VIP that are no service."""
+"""Implements the `doctor` check for listeners on a VIP that are no service.
+
+Such a port gets a warning with the lines to add. The check leaves out the same ports as `init`:
+those of the host's daemons such as SSH, the agent's and the exporter's own, and UDP sockets that
+seem temporary. A port that may belong to another program than the proxy is named too, but as `ok`.
+"""
 
 from __future__ import annotations
 

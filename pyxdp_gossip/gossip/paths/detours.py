@@ -12,6 +12,9 @@ may lack the owners' sessions, because their gossip may not arrive either. So it
 the detour too, and one third host serves all owners. csrc/bpf/lib/detour.h sends the packets.
 
 Source: the indirect ping of SWIM (Das, Gupta and Motivala, DSN 2002, section 3.1).
+
+If a detour begins or ends while a client waits for its reset, the wait starts again. If the third
+host has a detour itself, the wait lasts as long as that detour.
 """
 
 from __future__ import annotations

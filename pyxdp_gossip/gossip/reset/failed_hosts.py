@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs the grace period of a failed host, and then sets the reset policy for all its clients."""
+"""Runs the grace period of a failed host, and then sets the reset policy for all its clients.
+
+If this agent is killed, and not just restarted, within `silence_s` of another host's crash, its XDP
+program holds that host's clients for up to 4 seconds more. They are reset when they next send.
+"""
 
 from __future__ import annotations
 

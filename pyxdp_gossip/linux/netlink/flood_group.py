@@ -17,6 +17,13 @@ source, and sorts it behind the addresses of a wider scope.
 
 A socket holds the membership too, so that switches see no gap while the kernel's is replaced. On an
 interface without an IPv4 address, only the socket holds an IPv4 group.
+
+If that interface had an address earlier, it stays in the group even after `detach`, as it does in
+an IPv6 group after the link was set down.
+
+One race remains. If the host's address is removed and added again just after the first join, the
+group's address is the first one until it expires, a few seconds after the join at most. New
+connections fail meanwhile if they use a REDIRECT rule, or if the host's address is a /32.
 """
 
 from __future__ import annotations

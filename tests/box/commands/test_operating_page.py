@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs the commands of deploy.md and operating.md, and some of diagnostics.md, in a live POP.
+"""Runs the commands of deploy.md and operating.md, and some of troubleshooting.md, in a live POP.
 
 Each host has its own mount namespace, so that its files have the paths that the page uses.
 """
@@ -454,12 +454,12 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
 
 
 def pages() -> str:
-    """Returns both guides, with two parts of diagnostics.md inserted after the POP's start."""
+    """Returns both guides, with two parts of troubleshooting.md inserted after the POP's start."""
     guides = (DOCS / "guide/deploy.md").read_text() + (DOCS / "guide/operating.md").read_text()
     first_day, heading, later = guides.partition("## Observe first")
-    commands = (DOCS / "reference/diagnostics.md").read_text()
+    commands = (DOCS / "guide/troubleshooting.md").read_text()
     history = commands.partition("## `history`")[2].partition("The agents do not record")[0]
-    support = commands.partition("## `support`")[2].partition("## State files")[0]
+    support = commands.partition("## `support`")[2].partition("## States of a host")[0]
     return first_day + history + support + heading + later
 
 

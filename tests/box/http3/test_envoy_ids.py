@@ -19,17 +19,17 @@ from tools import udp_programs
 from tools.paths import ROOT
 
 PAGE: Final = ROOT / "docs/guide/quic.md"
+ENVOY: Final = ROOT / "examples/envoy/quic-lb.yaml"
 SECTION: Final = "### Envoy\n"
 KEY: Final = "8f95f09245765f80256934e50c66207f"
 
 
 def examples() -> tuple[dict[str, Any], dict[str, Any]]:
-    """Returns the page's examples: Envoy's YAML and the agents' TOML."""
+    """Returns Envoy's YAML, to which the page links, and the page's TOML for the agents."""
     section = PAGE.read_text().partition(SECTION)[2]
-    [envoy] = re.findall(r"^```yaml\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
     agents = re.search(r"^```toml\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
     assert agents
-    return yaml.safe_load(envoy)["static_resources"], tomllib.loads(agents[1])
+    return yaml.safe_load(ENVOY.read_text())["static_resources"], tomllib.loads(agents[1])
 
 
 def envoy(folder: Path, host: int) -> list[str]:

@@ -224,7 +224,7 @@ def test_state_is_the_same_in_toml_json_and_csv(tmp_path: Path) -> None:
 
 
 def test_the_state_file_of_the_documentation_can_be_read(tmp_path: Path) -> None:
-    text = (ROOT / "docs/reference/diagnostics.md").read_text()
+    text = (ROOT / "docs/reference/files.md").read_text()
     path = tmp_path / "state.toml"
     path.write_text(text.partition("```toml\n")[2].partition("```")[0])
     table = tmp_path / "sessions.csv"
@@ -240,7 +240,7 @@ def test_documented_output_has_the_steps_of_a_stray(commands: Commands, state: P
     def steps(lines: list[str]) -> list[str]:
         return [line.partition("?")[0] for line in lines]
 
-    _, example = code_blocks("docs/reference/diagnostics.md", "console")
+    _, example = code_blocks("docs/guide/troubleshooting.md", "console")
     output = commands.done("explain", STRAY.hex(), "--state", state)
     assert steps(example.splitlines()[3:]) == steps(output.splitlines()[2:])
 

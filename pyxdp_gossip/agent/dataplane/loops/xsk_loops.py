@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Keeps the AF_XDP loops in step with their device, and explains why a queue has none."""
+"""Keeps the AF_XDP loops in step with their device, and explains why a queue has none.
+
+At most 128 RX queues get a loop. The XDP program forwards the strays of any further ones.
+"""
 
 from __future__ import annotations
 
