@@ -199,6 +199,19 @@ class Umem(Closing):
     the first socket is created, so a missing privilege is only reported then. The kernel unpins the
     memory after the last socket is closed.
 
+    The program and the kernel pass each other only the addresses of frames, through the four rings
+    of an `XskSocket`. The program offers empty frames on `fill`, and gets them back with packets on
+    `rx`. It puts packets on `tx`, and gets their frames back on `completion`.
+
+    * To write to a ring, call `reserve`, `write` and `submit`, and then the socket's `wakeup`.
+      `reserve` returns all entries or none.
+    * To read from a ring, call `peek` and `release`. `peek` returns each entry once.
+    * A frame belongs either to the program or to one ring, and the library does not check that. It
+      may go on the TX ring of any socket of this Umem, and returns on that socket's completion
+      ring.
+    * Fill at most half of the fill ring. The kernel shows received frames before it releases their
+      entries, so a full ring may refuse them (`xsk_flush()` in net/xdp/xsk.c).
+
     Args:
         frames: the number of frames.
         frame_size: the size of each frame in bytes, 2048 or 4096. The kernel leaves 256 bytes free

@@ -20,7 +20,8 @@ class AsyncRemoteNode(AsyncWrapper[RemoteNode]):
 
     As in `AsyncNode`, `claim()`, `events()` and the properties are not awaited. A property blocks
     the event loop for one round trip to the agent, as do the first `events()` and a service's first
-    `claim()`.
+    `claim()`. If the agent hangs, a property blocks for at most two seconds, and those two calls
+    for 15 s or `timeout_s`.
 
     Args:
         node: the wrapped node, which code outside the event loop can use directly. Its `timeout_s`

@@ -73,6 +73,18 @@ class RemoteClaims:
         The first claim for each service waits for the node's reply. Later claims return at once,
         and a thread sends them in batches. If a batch fails, the next claim waits again.
 
+        A claim takes a session from another host, but only once the node is synced. It must be
+        repeated after a restart of the agent. Like that of a `Node`, it ends in these cases:
+
+        * The program calls `release`.
+        * A forwarded datagram finds the server's socket closed.
+        * `[gossip] idle_timeout_s` has passed since its last renewal, or since the start of a
+          drain.
+        * The host has more claims than `[table] sessions_v4` and `sessions_v6` together, even if
+          the tables have grown. Its oldest claims then expire early.
+
+        If `idle_timeout_s` is 0, the last two cases do not apply.
+
         Args:
             session: a UDP session of one of this host's services, or its text (`Session.parse`).
 

@@ -48,6 +48,10 @@ class RemoteNode:
     Each call opens its own connection. So the object may be created before the agent runs, outlasts
     its restarts, and works across threads, forks, pickling and gevent.
 
+    A change that has timed out, such as `drain`, may still take effect. Up to 768 calls and readers
+    of events wait their turn, and the operator's commands pass them. The properties and `members`
+    are cheapest, while `status` runs all of the agent's self-checks.
+
     Args:
         config: the agent's configuration, as for `Node`, whose key file is not read. None selects
             the only control socket in /run/pyxdp-gossip, as the commands do. The path of the
@@ -232,6 +236,9 @@ class RemoteNode:
 
         They begin with a MemberChanged for each active member, and continue with the next event.
         Each process gets all events. Within a process, the streams of this object share one queue.
+
+        The call needs a running agent. A restarted agent lists its peers as suspect or silent until
+        their gossip arrives, and reports the missing members before Synced.
 
         Returns:
             An iterator, also usable with `async for`. After a restart, it continues with all events
