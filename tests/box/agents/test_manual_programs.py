@@ -46,6 +46,8 @@ def start_program(box, host, key_file, page, config_page):
     folder.mkdir()
     shutil.copy(key_file, folder)
     [config] = code_blocks(config_page, "toml")
+    if config.startswith("[[service]]"):  # The page adds a service to the README's file.
+        config = code_blocks(tree_of(None) / "README.md", "toml")[0] + config
     (folder / "pop.toml").write_text(config)
     control = box.host_folder(host) / "control.sock"
     control.symlink_to("host-auto.sock")

@@ -82,6 +82,7 @@ def test_example_works_and_detaches_its_program(
         ("protocols.py", f"route add default via 10.9.0.1 dev {FAR} onlink"),
         ("echo.py", f"link add upper link {FAR} type macvlan"),
         ("echo.py", f"link add br0 type bridge; link set {FAR} master br0"),
+        ("rings.py", f"addr add 10.9.0.2/24 dev {FAR}"),
         ("generate.py 1", f"route add default dev {FAR}"),
         ("sources.py", f"addr add 169.254.0.2/16 dev {FAR} scope link"),
         ("sources.py", f"neigh add 169.254.0.1 lladdr 02:00:00:00:00:01 dev {FAR}"),

@@ -47,6 +47,7 @@ def machine(tmp_path, release):
 @pytest.mark.parametrize("topic", ["udp", "frames", pytest.param("node", marks=pytest.mark.slow)])
 @each_manual(pytest.mark.linux61)
 def test_python_page_shows_the_output_of_its_programs(machine, tmp_path, topic, release):
+    (tmp_path / "examples").symlink_to(EXAMPLES)
     assert follow(page_of(release, f"python-{topic}.md"), tmp_path, machine) > 0
 
 
@@ -81,6 +82,9 @@ def test_examples_readme_shows_the_output_of_its_commands(machine, tmp_path, rel
     examples = tree_of(release) / "examples"
     for program in examples.glob("*.py"):
         shutil.copy(program, tmp_path)
+    # The proxy's section shows only the service that replaces the one of the node's page.
+    settings = code_blocks(page_of(release, "python-node.md"), "toml")[0].split("[[service]]")[0]
+    (tmp_path / "pop.toml").write_text(settings + code_blocks(examples / "README.md", "toml")[0])
     assert follow(examples / "README.md", tmp_path, machine, scripts=True) > 0
 
 
