@@ -429,7 +429,7 @@ MERGED_LOST: Final = _declare(
     "uploads are slow and datagrams are lost after next hops change, because packets that were "
     "merged before generic XDP cannot be forwarded",
     "run `{commands}`",
-    "Stays listed for a minute. See [the causes](../guide/limits.md#merged-packets).",
+    "Stays listed for a minute. See [the causes](hosts.md#merged-packets).",
 )
 MERGED_LOST_BEHIND_FILTER: Final = MERGED_LOST.variant(
     remedy="{remedy}; until then, run `{commands}`"
@@ -516,7 +516,7 @@ MODULE_MISSING: Final = _declare(
     WARNING,
     "strays of {services} are not forwarded: the kernel cannot load the modules for a tc filter",
     "run `modprobe -a {modules}`, and restart the agent",
-    "A veth and `mss` also need these [modules](../guide/deploy.md#kernel-modules).",
+    "A veth and `mss` also need these [modules](hosts.md#kernel-modules).",
 )
 MODULE_MISSING_FOR_TCP: Final = MODULE_MISSING.variant(
     "[dataplane] mss has no effect, and a veth receives no floods, because the kernel cannot load "
