@@ -3,9 +3,8 @@
 # Restarts this host's application without failing a connection. Run it on one host after the other.
 set -e
 
-# The commands fail if no other host serves. `node.drain()` would not check that, and on a host that
-# is already drained, only --check does.
-if ! { pyxdp-gossip drain --wait --deadline 600 && pyxdp-gossip drain --check; }; then
+# The command fails if no other host serves. `node.drain()` would not check that.
+if ! pyxdp-gossip drain --wait --deadline 600; then
 	pyxdp-gossip undrain
 	exit 1
 fi
