@@ -13,6 +13,7 @@ MOVED: Final = {
     "agent.node_events": "api.events",
     "agent.queue_watch": "agent.network.rx_queues",
     "config_dataplane": "config.dataplane",
+    "control": "api",  # A fresh process imports this parent before the three modules below.
     "control.async_remote_node": "api.async_remote_node",
     "control.claims": "api.claims",
     "control.remote_node": "api.remote_node",

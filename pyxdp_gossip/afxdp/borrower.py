@@ -86,7 +86,7 @@ class Borrower:
         program_fd: an XDP program that was loaded with multi-buffer support, like the agent's.
         pass_fd: a program of the same kind that passes every frame.
         hook: the program's own attachment. With None, the constructor waits for an agent.
-        is_optional: whether a missing agent causes only a warning, because the stack serves too.
+        is_optional: whether a missing agent causes only a warning. A later agent is then accepted.
 
     Raises:
         HostError: the interface already has a borrower, or no agent grants access to it.
@@ -143,7 +143,7 @@ class Borrower:
             if not is_optional:
                 other = "For any other program, pass its socket map as xskmap="
                 raise HostError(f"{reason}. {other}") from None
-            warnings.warn(f"only an ordinary socket receives: {reason}", RuntimeWarning, 1)
+            self._warn(reason)
 
     def _accept(self, timeout_s: float | None) -> None:
         """Waits for an agent to connect, and puts the borrower's program into its program array."""

@@ -116,6 +116,15 @@ def test_udp_server_starts_while_the_agent_is_down_and_gets_af_xdp_later(host, c
         assert_receives(server.sockets, host, client)
 
 
+def test_socket_opens_before_the_agent_whose_last_run_has_left_its_program(host, client) -> None:
+    host.stop(host.start_synced(), signal.SIGHUP)
+    with pytest.warns(RuntimeWarning, match="no agent responded"):
+        sockets = opened(host, udp=53)
+    with sockets:
+        host.start_synced()
+        assert_receives(sockets, host, client)
+
+
 OTHER_USER = f"""
 import ctypes, os, socket, sys
 import pyxdp_gossip as xg

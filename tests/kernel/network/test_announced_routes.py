@@ -20,7 +20,7 @@ import pytest
 from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.agent.announce.announcer import Announcer
 from pyxdp_gossip.agent.announce.checks import checker
-from pyxdp_gossip.agent.announce.checks.health_check import run_check
+from pyxdp_gossip.agent.announce.checks.health_check import REFUSED, run_check
 from pyxdp_gossip.agent.announce.facts import Facts, ServiceFacts
 from pyxdp_gossip.agent.announce.policy import Decision, decide
 from pyxdp_gossip.agent.announce.routes import reconcile, withdraw_all
@@ -295,6 +295,27 @@ def test_hold_down_outlasts_a_reload_but_not_a_recheck(host: Namespace) -> None:
         second.recheck()
         wait_for(lambda: second.results[service].is_up, "the end of the hold-down")
     second.stop()
+
+
+@pytest.mark.parametrize(
+    ("first", "later", "is_repeated"),
+    [("", "no response", False), ("", REFUSED, True), ("no response", "no response", True)],
+)
+def test_check_that_has_reached_the_proxy_does_not_time_out_twice_behind_dnat(
+    host: Namespace, monkeypatch: pytest.MonkeyPatch, first: str, later: str, is_repeated: bool
+) -> None:
+    results = iter([first])
+
+    async def scripted(_target, _timeout_s, _vrf, _on_connect, behind=None):
+        return "repeated" if behind else next(results, later)
+
+    monkeypatch.setattr(checker, "run_check", scripted)
+    monkeypatch.setattr(checker.DnatTargets, "target", lambda *_: (HERE, 8080))
+    service, config = Service(VIPS[0], 80, "tcp"), AnnounceConfig(TABLE, fall=1)
+    running = host.run(lambda: checker.Checker(config, [service], 0, Log()))
+    wait_for(lambda: running.results[service].is_down, "the failure")
+    running.stop()
+    assert running.results[service].failure == ("repeated" if is_repeated else later)
 
 
 @pytest.mark.linux61

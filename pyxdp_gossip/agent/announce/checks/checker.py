@@ -77,6 +77,7 @@ class Checker:
         }
         self._shared = SharedChecks(list(self._target_health), vrf)
         self._dnat = DnatTargets(uplinks)
+        self._has_passed_directly: set[Target] = set()
         self._plan: dict[Target, Target] = {}
         self._last: dict[Target, CheckResult] = {}
         if previous:
@@ -216,10 +217,14 @@ class Checker:
         on_connect = self._clients[target].append
         check = partial(run_check, target, self.config.interval_s, self._vrf, on_connect)
         failure = await check()
-        # This host's own connections skip a rule that is only in a prerouting chain.
-        service = Service(target.address, target.port, "tcp")
-        if failure and service in self.targets and (behind := self._dnat.target(service)):
-            failure = await check(behind)
+        if failure == "":
+            self._has_passed_directly.add(target)
+        # This host's own connections skip a rule that is only in a prerouting chain. Where they
+        # are known to reach the proxy, a second timeout would only delay the result.
+        elif failure and (failure.endswith(REFUSED) or target not in self._has_passed_directly):
+            service = Service(target.address, target.port, "tcp")
+            if service in self.targets and (behind := self._dnat.target(service)):
+                failure = await check(behind)
         if failure is None:
             return
         health.record(failure, time.monotonic())
