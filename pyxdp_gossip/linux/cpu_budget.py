@@ -5,10 +5,17 @@ from __future__ import annotations
 
 import threading
 import time
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Final
 
 from pyxdp_gossip.units import NS_PER_S
+
+# If a hypervisor pauses the machine during a run, the thread's clock counts that pause as CPU time.
+# So a longer rest than this one must be due after each of the last RUNS_KEPT runs.
+SINGLE_REST_MAX_NS: Final = 5 * NS_PER_S
+RUNS_KEPT: Final = 3
 
 
 class CpuBudget:
@@ -24,6 +31,7 @@ class CpuBudget:
         self._counts_waits = counts_waits
         self._lock = threading.Lock()
         self._free_at = 0
+        self._rests = deque([0], maxlen=RUNS_KEPT)
 
     def allows(self, now: int) -> bool:
         """Returns whether the last rest is over."""
@@ -37,7 +45,8 @@ class CpuBudget:
             yield
         finally:
             cpu, duration = time.thread_time_ns() - cpu_before, time.monotonic_ns() - began
-            self._free_at = now + duration + self._rest_ns(duration if self._counts_waits else cpu)
+            self._rests.append(rest_ns := self._rest_ns(duration if self._counts_waits else cpu))
+            self._free_at = now + duration + min(rest_ns, max(SINGLE_REST_MAX_NS, min(self._rests)))
 
     @contextmanager
     def turn(self) -> Iterator[None]:

@@ -8,7 +8,7 @@ import pytest
 from pyxdp_gossip.agent.control.readers import REST_MAX_NS, Throttle
 from pyxdp_gossip.agent.control.turns import Queue
 from pyxdp_gossip.linux import cpu_budget
-from pyxdp_gossip.linux.cpu_budget import CpuBudget
+from pyxdp_gossip.linux.cpu_budget import RUNS_KEPT, SINGLE_REST_MAX_NS, CpuBudget
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
 
@@ -57,6 +57,16 @@ def test_rest_begins_at_the_end_of_a_run(clock: Clock, counts_waits: bool, rest_
         clock.compute(10)
         clock.now += 1000
     assert is_free_from(budget, clock.now + rest_ns)
+
+
+def test_only_a_lasting_cost_causes_a_long_rest(clock: Clock) -> None:
+    """A virtual machine that is paused during a run is charged for the pause."""
+    budget = CpuBudget(1 / 100)
+    for run in range(1, RUNS_KEPT + 1):
+        with budget.spend(clock.now):
+            clock.compute(3 * NS_PER_S)
+        rest_ns = 297 * NS_PER_S if run == RUNS_KEPT else SINGLE_REST_MAX_NS
+        assert is_free_from(budget, clock.now + rest_ns)
 
 
 def test_failed_run_is_followed_by_a_rest(clock: Clock) -> None:
