@@ -60,7 +60,7 @@ class Detours:
         self._candidates: dict[int, int] = {}  # Maps this round's candidates to their nonces.
         self._proofs: dict[int, dict[int, int]] = {}  # When each third host reported each owner.
         # Maps each owner that is probed for other hosts to the probe's nonce and time, and to them.
-        self._requests: dict[int, tuple[int, int, set[Endpoint]]] = {}
+        self._requests: dict[int, tuple[int, int, dict[Endpoint, Member]]] = {}
 
     def next_timer(self) -> int | None:
         """Returns when the next round is due."""
@@ -122,27 +122,28 @@ class Detours:
                 self._outbox.put(member.endpoint, DatagramType.MEMBERSHIP, IndirectProbe(owners))
         elif host in self._requests and self._requests[host][0] == nonce:
             reply = IndirectProbe((host,), is_reply=True)
-            for endpoint in sorted(self._requests.pop(host)[2]):
+            for endpoint, requester in self._requests.pop(host)[2].items():
+                requester.third_host_until = now + ROUNDS_VALID * self._round_ns
                 self._outbox.put(endpoint, DatagramType.MEMBERSHIP, reply)
 
     def on_indirect_probe(self, delivery: MemberDatagram, message: IndirectProbe) -> None:
         """Handles a member's request, or a candidate's report."""
         third, now = delivery.member.host, delivery.now
         if not message.is_reply:
-            self._probe_for(delivery.endpoint, message.hosts, now)
+            self._probe_for(delivery, message.hosts, now)
         elif third in self._candidates:
             self._proofs.setdefault(third, {}).update(dict.fromkeys(message.hosts, now))
             self._select(now)
 
-    def _probe_for(self, requester: Endpoint, hosts: tuple[int, ...], now: int) -> None:
+    def _probe_for(self, request: MemberDatagram, hosts: tuple[int, ...], now: int) -> None:
         """Probes the hosts that this host reaches directly. Concurrent requests share a probe."""
         since = now - self._round_ns // 2
         self._requests = {host: row for host, row in self._requests.items() if row[1] > since}
         for member in map(self._members.get, hosts):
             if member and member.state.active and not member.is_unreachable:
                 if member.host not in self._requests:
-                    self._requests[member.host] = self._probe(member), now, set()
-                self._requests[member.host][2].add(requester)
+                    self._requests[member.host] = self._probe(member), now, {}
+                self._requests[member.host][2][request.endpoint] = request.member
 
     def _recent(self, third: int, now: int) -> int:
         """Returns the number of owners that a third host has proved in the last full round."""

@@ -146,7 +146,7 @@ class Admission:
     def _on_retransmit(self, record: EventRecord, now: int) -> None:
         owner = self._pending.owner(record)
         arrives_locally = record.kind == EventKind.RETRANSMIT
-        if arrives_locally or not record.host or self._acts_for_others(owner, record):
+        if arrives_locally or not record.host or self._acts_for_others(owner, record, now):
             packet = record._replace(kind=EventKind.RETRANSMIT, host=0)
             self._check_retransmit(packet, owner, now, arrives_locally=arrives_locally)
 
@@ -166,22 +166,26 @@ class Admission:
             )
             self._pending.query_owner(check, owner, now)
 
-    def _acts_for_others(self, owner: Member | None, record: EventRecord) -> bool:
+    def _acts_for_others(self, owner: Member | None, record: EventRecord, now: int) -> bool:
         """Returns whether this agent sends the queries on behalf of hosts that have no agent.
 
         The running agent with the lowest host id sends them, among the agents that have the
         service. The session's owner is not a candidate, because its XDP program accepts the flooded
         packet without reporting the packet to its agent. Nor is the host that has flooded the
         packet, whose agent may have stopped too recently to be suspected.
+
+        An agent with a detour cannot query all hosts, so its third host does its work too.
         """
-        hosts = {
-            member.host
+        agents = {
+            member.host: member
             for member in self._members
             if member.agent_is_running
             and member is not owner
+            and member.host != record.host
             and record.slot in member.services.slots
         }
-        return self._host == min((hosts - {record.host}) | {self._host})
+        lowest = min([self._host, *agents])
+        return lowest == self._host or now < agents[lowest].third_host_until
 
     def _check_miss(self, packet: EventRecord, since: int, now: int, *, has_data: bool) -> None:
         check = OwnerCheck.for_miss(packet, since, has_data=has_data)

@@ -60,6 +60,14 @@ def assert_served(connections: list[Connection], for_s: float = 0) -> None:
         time.sleep(0.1)
 
 
+def assert_unowned_client_is_reset(box: LabBox) -> None:
+    with closing(Connection(box)) as unowned:
+        unowned.socket.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)  # Skips the handshake.
+        unowned.connect().socket.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 0)
+        with pytest.raises(ConnectionResetError):
+            unowned.ask()
+
+
 def forwarded_by(box: LabBox, host: int) -> int:
     return int(box.agent_stats(host)["dataplane"]["stray_forwarded"])
 
@@ -71,6 +79,16 @@ def test_joining_host_serves_the_clients_of_a_host_without_agent(make_box: MakeB
         box.start_agents([FORWARDER], init_settings(), forms=False)
         assert_served(connections, OUTAGE_S)
         assert forwarded_by(box, THIRD) > 0
+
+
+def test_third_host_resets_the_unowned_clients_of_a_host_without_agent(make_box: MakeBox) -> None:
+    """Host 1 would act for host 2, but has joined too late to get replies from it."""
+    box = started(make_box, 3, 1)
+    box.agent(2).stop(signal.SIGHUP)
+    box.start_agents([1], init_settings(), forms=False)
+    wait_for(lambda: "way_to_2" in box.problems(1), "the broken path")
+    box.set_next_hops([2])
+    assert_unowned_client_is_reset(box)
 
 
 @pytest.mark.parametrize("third_has_vip", [True, False])
@@ -93,11 +111,7 @@ def test_strays_take_a_detour_while_two_hosts_are_separated(
                     assert_served(old + new, OUTAGE_S)
             wait_for(lambda: f"way_to_{OWNER}" in box.problems(FORWARDER), "the problem")
 
-            with closing(Connection(box)) as unowned:
-                unowned.socket.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)  # Skips the handshake.
-                unowned.connect().socket.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 0)
-                with pytest.raises(ConnectionResetError):
-                    unowned.ask()
+            assert_unowned_client_is_reset(box)
 
         def is_direct() -> bool:
             before = forwarded_by(box, THIRD)
