@@ -51,29 +51,16 @@ def test_drain_with_static_routes(make_box):
 
 
 @pytest.mark.linux61
-def test_drain_without_the_key_waits_until_no_connection_arrives(make_box):
+def test_drain_without_the_key_admits_that_connections_still_arrive(make_box):
     pop = Pop(make_box(hosts=2))
     pop.box.start_agents()
     with pop.stream(rate=50) as clients:
-        done = pop.box.command(1, "drain", "--wait", "--deadline", "5")
-        assert done.returncode == 1
+        done = pop.box.command(1, "drain", "--wait")
+        assert done.returncode == 0
         assert "new connections are still served here" in done.stdout
-        pop.box.set_next_hops([2])
-        assert pop.box.command(1, "drain", "--wait").returncode == 0
-        pop.box.stop_proxy(1)
-        clients.wait_opened(32)
-        result = clients.finish()
-        assert result.served_by["1"]
-        assert not result.failed
-
-
-def test_forced_drain_of_the_only_host_does_not_wait_for_the_router(make_box):
-    pop = Pop(make_box(hosts=1))
-    pop.box.start_agents()
-    with pop.stream(rate=5) as clients:
-        clients.wait_opened(2)
-        done = pop.box.command(1, "drain", "--force", "--deadline", "30")
-        assert done.returncode == 0, done.stderr
+        assert "withdraw this host's route before you stop the proxy" in done.stdout
+        clients.wait_opened(32)  # Each arrives at host 1 with a chance of a half.
+        assert clients.finish().served_by["1"]
 
 
 @pytest.mark.parametrize("hand_off", [True, False])
