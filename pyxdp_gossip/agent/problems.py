@@ -246,8 +246,8 @@ REFUSALS: Final = {
         (
             "bad_seal",
             "it cannot be decrypted with this host's key of the same id",
-            f"{_OTHER_POP}; otherwise give all hosts the same key file and [gossip] cipher, and "
-            "give each new key a new id. An agent whose key or cipher was wrong needs a restart",
+            f"{_OTHER_POP}; otherwise give all hosts the same key file and [gossip] cipher, "
+            "restart the changed agents, and give each new key a new id",
         ),
         (
             "plain_refused",
