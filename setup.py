@@ -152,6 +152,12 @@ C_HEADERS = user_space_files("*.h")
 # because lookups are faster without it.
 IS_STABLE_ABI = os.environ.get("XG_STABLE_ABI") == "1"
 STABLE_ABI = [("Py_LIMITED_API", "0x030b0000")] if IS_STABLE_ABI else []
+# Cython's type objects leave out a field that Python 3.15 has added. The benchmarks read the flags
+# from the debug information, which not every Python's own flags request.
+C_FLAGS = [
+    "-std=gnu11", "-O2", "-g", "-Wall", "-Wextra", "-Wno-missing-field-initializers",
+    "-fno-strict-aliasing",
+]  # fmt: skip
 
 NATIVE = Extension(
     "pyxdp_gossip._native.core",
@@ -168,11 +174,7 @@ NATIVE = Extension(
     define_macros=STABLE_ABI,
     py_limited_api=IS_STABLE_ABI,
     extra_compile_args=[
-        "-std=gnu11",
-        "-O2",
-        "-Wall",
-        "-Wextra",
-        "-fno-strict-aliasing",
+        *C_FLAGS,
         "-Werror=implicit-function-declaration",  # This catches macros that the stable ABI lacks.
         "-fvisibility=hidden",  # Without this flag, calls between files are not inlined.
         "-flto",  # Codec, merge and table form one loop, which is a third faster with LTO.
@@ -199,7 +201,7 @@ RINGS = Extension(
     include_dirs=["csrc"],
     define_macros=STABLE_ABI,
     py_limited_api=IS_STABLE_ABI,
-    extra_compile_args=["-std=gnu11", "-O2", "-Wall", "-Wextra", "-fno-strict-aliasing"],
+    extra_compile_args=C_FLAGS,
 )
 
 setup(

@@ -26,7 +26,7 @@ ROOT: Final = HERE.parent
 NAME: Final = "pyxdp-gossip"
 LIBRARY: Final = Path("usr/lib") / NAME
 # The Python versions of Debian 12, Ubuntu 24.04, Debian 13 and later releases.
-PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 BY_PYTHON: Final = "_cffi_backend"  # The only module that is compiled for each Python version.
 OLDEST_GLIBC: Final = 17  # The minor version of glibc 2.17, which manylinux2014 requires.
 ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}

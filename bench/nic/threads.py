@@ -9,14 +9,13 @@ import socket
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Final
 
 from bench.harness.threads import napi_threads_of, threads_of
 from bench.harness.world import inside
 from bench.nic.ports import threaded_switch
 
 AF_XDP, SOL_XDP, XDP_OPTIONS, XDP_OPTIONS_ZEROCOPY = 44, 283, 8, 1
-PIDFD_GETFD: Final = 438
+PIDFD_OPEN, PIDFD_GETFD = 434, 438  # A Python that was built for old kernels lacks `pidfd_open`.
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -50,7 +49,7 @@ def forwarder_threads(pid: int | None, device: str) -> list[int]:
 def socket_mode(pid: int) -> str | None:
     """Returns the mode that the kernel reports for a process's AF_XDP socket, or None."""
     with ExitStack() as stack:
-        process = os.pidfd_open(pid)
+        process = _libc.syscall(PIDFD_OPEN, pid, 0)
         stack.callback(os.close, process)
         for name in os.listdir(f"/proc/{pid}/fd"):
             with suppress(OSError):  # The descriptor was closed, or is another kind of socket.

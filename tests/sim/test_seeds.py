@@ -4,11 +4,14 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 from collections import Counter
 from collections.abc import Iterator
 
 import pytest
 
+from tools.paths import ROOT
 from tools.sim.__main__ import replay_command, simulate_many
 from tools.sim.nemesis import FAULTS
 from tools.sim.run import Result, simulate
@@ -96,3 +99,8 @@ def test_many_seeds_break_no_invariant_and_exercise_every_fault() -> None:
     assert [name for name in FAULT_COUNTERS if not core_counts[name]] == []
     for what in ("packets_local", "packets_table", "packets_flood", "claim", "misdirected"):
         assert counts[what] > SEEDS // 20, what
+
+
+def test_command_runs_its_seeds_in_several_processes() -> None:
+    words = ["-m", "tools.sim", "--hosts", "2", "--calm", "--seeds", "2", "--jobs", "2"]
+    subprocess.run([sys.executable, *words], cwd=ROOT, check=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import gc
 import json
+import multiprocessing
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -45,8 +46,9 @@ def simulate_many(
         yield from map(partial(work, watch=on_tick), seeds)
         return
     # gc.freeze() excludes a worker's imported modules, which are never freed, from garbage
-    # collection. A collection then takes a sixth of the time.
-    with ProcessPoolExecutor(jobs, initializer=gc.freeze) as pool:
+    # collection. A collection then takes a sixth of the time. Only a forked worker has this
+    # module's functions.
+    with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork"), gc.freeze) as pool:
         yield from pool.map(work, seeds, chunksize=4)
 
 

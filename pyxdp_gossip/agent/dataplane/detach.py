@@ -21,6 +21,7 @@ from pyxdp_gossip.errors import HostError, RunningError
 from pyxdp_gossip.linux import netlink
 from pyxdp_gossip.linux.bpf.libbpf import AdoptionError
 from pyxdp_gossip.linux.bpf.links import PinnedLink
+from pyxdp_gossip.linux.descriptors.folders import exists
 
 
 def detach_all(config: Config) -> list[str]:
@@ -139,7 +140,7 @@ def _uplinks(config: Config) -> list[set[int]]:
 
 def _pins_exist(pins: Path) -> bool:
     try:
-        return pins.exists()
+        return exists(pins)
     except OSError as error:
         raise HostError(f"{pins}: {error.strerror}; run as root") from None
 

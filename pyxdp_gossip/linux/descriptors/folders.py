@@ -1,10 +1,22 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Creates the folders of the agent's files, which may also hold the control socket."""
+"""Creates the folders of the agent's files, and tests whether a file exists."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
+
+
+def exists(path: Path) -> bool:
+    """Returns whether a file exists, and raises OSError if that cannot be determined.
+
+    From Python 3.14 on, `Path.exists` also returns False if the user may not enter its folder.
+    """
+    try:
+        path.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
 
 
 def make_folder(path: Path) -> None:

@@ -22,7 +22,7 @@ from tools.paths import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
-PIDFD_GETFD = 438
+PIDFD_OPEN, PIDFD_GETFD = 434, 438
 LEVELS = (socket.SOL_SOCKET, socket.IPPROTO_IP, socket.IPPROTO_IPV6, socket.IPPROTO_TCP)
 OPTIONS = set(product(LEVELS, range(1, 100))) - {(socket.IPPROTO_TCP, 24)}  # TCP_TIMESTAMP
 COMMANDS = {
@@ -44,7 +44,7 @@ def listener_options(box):
     found = {}
     for line in box.shell(1, f"ss -Hltnp sport = {names.VIP_PORT}").splitlines():
         pid, fd = map(int, re.search(r"pid=(\d+),fd=(\d+)", line).groups())
-        process = os.pidfd_open(pid)
+        process = ctypes.CDLL(None).syscall(PIDFD_OPEN, pid, 0)
         with socket.socket(fileno=ctypes.CDLL(None).syscall(PIDFD_GETFD, process, fd, 0)) as copy:
             for level, option in OPTIONS:
                 with suppress(OSError):

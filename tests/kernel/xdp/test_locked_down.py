@@ -8,12 +8,12 @@ tests/vm/guest61/test_lockdown.py shows in a guest that such a kernel loads the 
 from __future__ import annotations
 
 import itertools
-import socket
 from collections.abc import Iterator
 
 import pytest
 
 from pyxdp_gossip.linux.bpf import libbpf
+from tests.box.proxies.listener import IPPROTO_MPTCP
 from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
 from tests.kernel.live_connection import HalfOpen
 from tests.kernel.xdp.socket_state_cases import (
@@ -50,7 +50,7 @@ def host(pair: Pair) -> Iterator[HostUnderTest]:
 def test_mptcp_handshake_is_recognized_by_its_accepted_syn(host: HostUnderTest, pair: Pair) -> None:
     """The kernel's lookup does not return the half-open sockets of an MPTCP listener."""
     pair[0].exec("sysctl -qw net.mptcp.enabled=1")  # Some kernels have it off by default.
-    handshake = HalfOpen(pair, 4, next(_ports), socket.IPPROTO_MPTCP)
+    handshake = HalfOpen(pair, 4, next(_ports), IPPROTO_MPTCP)
     host.remembers_syns = True
     try:
         opening = handshake.segment("S", seq=handshake.CLIENT_ISN, ack=0)
