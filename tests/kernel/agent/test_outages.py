@@ -81,9 +81,9 @@ def test_drain_and_undrain_report_what_a_read_only_folder_keeps(run_folder: Agen
     assert "may still be announced: Read-only file system" in ready_file
     assert "a restart of the agent would end the drain" in drain_file
     # The file system is full, but an empty file stores the drain too.
-    assert faults("rw", "drain") == []
+    assert faults("rw", "drain", "--force") == []
     assert not host.ready.exists()
-    assert faults("ro", "drain") == []
+    assert faults("ro", "drain", "--force") == []
     (drain_file,) = faults("ro", "undrain")
     assert "would drain this host again" in drain_file
     assert faults("rw", "undrain") == []
