@@ -61,7 +61,7 @@ $(VENV)/.packages: pyproject.toml $(CONSTRAINTS) | compilers
 		and "Python 3.11 or newer is needed: name one, as in make PYTHON=python3.11")'
 	@echo "installing Python packages into $(VENV)"
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	@$(INSTALL) --upgrade "pip>=25.3" "setuptools>=77" "cython>=3.1,<4" "cffi>=1.16"
+	@$(INSTALL) --upgrade "pip>=25.3" "setuptools>=77" "cython>=3.3,<4" "cffi>=2.1"
 	@$(BIN)/python -c 'import tomllib; \
 		p = tomllib.load(open("pyproject.toml", "rb"))["project"]; \
 		print("\n".join(p["dependencies"] + p["optional-dependencies"]["dev"]))' \

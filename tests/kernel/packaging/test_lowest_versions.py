@@ -30,10 +30,10 @@ for name in COMMANDS:
 SUITES = (
     "cli/test_cli_units",
     "cli/test_metrics_server",
-    "history/test_history",
+    "agent/history/test_history",
     "gossip/test_sealing",
     "cli/test_top_page",
-    "kubernetes/test_controller",
+    "agent/kubernetes/test_controller",
 )
 """The test modules that use click, prometheus-client, cryptography and lightkube the most."""
 
