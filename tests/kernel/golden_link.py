@@ -29,7 +29,7 @@ ALL_ROWS = plain_rows() + too_big_rows() + tunnel_rows() + quic_rows()
 ROWS = [row for row in ALL_ROWS if row.flood]
 HANDED_OVER = ("stray_forwarded", "quic_forwarded")
 GROUP_MACS = (FLOOD.destination_mac, GROUP6_MAC)
-MTU = 1700  # The largest golden packet already has outer headers.
+MTU = 1720  # The largest golden packet already has outer headers.
 
 
 class Link:

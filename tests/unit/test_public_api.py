@@ -30,6 +30,7 @@ from tools.paths import ROOT
 NOT_COMPARED = """
 pyxdp_gossip._native.core
 pyxdp_gossip._native.structs.*
+pyxdp_gossip._native.SessionKeys  # A subclass of bytes is a disjoint base only before Python 3.12.
 pyxdp_gossip._native(.rings)?.__(reduce|setstate)_cython__
 pyxdp_gossip._native(.rings)?.__test__
 pyxdp_gossip._native.(ENCODE_MAX|SECTION_MAX|SECTION_MIN|DIGEST_BUCKETS|STATEMENTS)

@@ -58,6 +58,7 @@ def test_assess_counts_broken_tcp_connections(make_box: MakeBox, seed: int, ipv6
         process.wait_until(lambda host=host: has_assess_filter(box, host), "a filter")
     with Crowd(box, connections=90, seed=seed) as crowd:
         crowd.wait_ready()
+        time.sleep(3)  # A burst counts as a change only beside seconds that show the background.
         box.set_next_hops([1 + seed % 3, 1 + (seed + 1) % 3])
         broken = crowd.finish().broken
     found = results(box, watching)

@@ -34,8 +34,11 @@ PART_BYTES = 20_000
 
 @pytest.fixture
 def udp_pop(keep_pop: KeepPop) -> RunningPop:
-    """Returns a POP without agents, whose tables the test writes itself."""
-    return keep_pop(NO_AGENT)
+    """Returns a POP without agents, whose tables the test writes itself.
+
+    Without a loop, a full-size fragment needs room for the tunnel (docs/reference/hosts.md).
+    """
+    return keep_pop(NO_AGENT, mtu=1600)
 
 
 def claim_udp(pop: RunningPop, session: Session, owner: int) -> None:

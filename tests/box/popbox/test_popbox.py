@@ -321,7 +321,7 @@ def test_demo_baseline_breaks_over_a_third_of_the_connections() -> None:
     result = Phase(DemoOptions(connections=100, changes=2, seed=7), False, steps.append).run()
     assert result.clients.broken > 100 // 3
     assert result.observed.misdelivered > 0
-    assert len(steps) == 2 + 4
+    assert len(steps) == 2 + 5
 
 
 def test_failed_agent_start_reports_the_agents_error(make_box: MakeBox) -> None:

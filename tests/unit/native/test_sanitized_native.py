@@ -24,6 +24,10 @@ CHECKED = {
 TRUNCATED = "tests/unit/forward/test_any_frame.py::test_every_truncation_of_every_golden_shape"
 
 
+def assert_all_passed(output: str, count: int) -> None:
+    assert re.search(rf"= {count} passed(, \d+ warnings?)? in ", output.splitlines()[-1])
+
+
 def test_property_tests_pass_without_a_sanitizer_report(tmp_path: Path) -> None:
     done = sanitized_native.run_pytest(sanitized_native.build(tmp_path), *CHECKED)
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-4000:]
@@ -31,7 +35,7 @@ def test_property_tests_pass_without_a_sanitizer_report(tmp_path: Path) -> None:
     assert "runtime error" not in done.stdout + done.stderr
     passed = re.findall(r"^(\S+)::.+ PASSED", done.stdout, re.MULTILINE)
     assert set(passed) == CHECKED
-    assert f"{len(passed)} passed in " in done.stdout.splitlines()[-1], "none failed, none skipped"
+    assert_all_passed(done.stdout, len(passed))
 
 
 @pytest.mark.needs("namespaces", "btf", "cgroups")
@@ -39,7 +43,7 @@ def test_calls_in_any_order_pass_without_a_sanitizer_report(tmp_path: Path) -> N
     extension = sanitized_native.build(tmp_path)
     done = sanitized_native.run_pytest(extension, "tests/kernel/afxdp/test_any_order.py")
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-4000:]
-    assert "3 passed in " in done.stdout.splitlines()[-1], "none failed, none skipped"
+    assert_all_passed(done.stdout, 3)
 
 
 def test_sanitizer_detects_a_parser_that_reads_one_byte_too_many(tmp_path: Path) -> None:
