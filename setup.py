@@ -116,6 +116,10 @@ class BuildAll(build_ext):
         self.compiler.linker_so = [word for word in linker if not word.startswith("-Wl,-rpath")]
         super().build_extensions()
 
+    def get_ext_filename(self, fullname: str) -> str:
+        """Removes the platform that Python 3.15 adds to `.abi3.so`, and older ones do not know."""
+        return re.sub(r"\.abi3-[\w-]+\.so$", ".abi3.so", super().get_ext_filename(fullname))
+
     def copy_extensions_to_source(self) -> None:
         """Removes the old modules first, because a running agent may have them mapped."""
         for module in (ROOT / "pyxdp_gossip").rglob("*.so"):
