@@ -166,7 +166,8 @@ class Crowd:
             client.wait_for("ready")
 
     def wait_report(self) -> None:
-        """Waits for one more progress event from each client."""
+        """Waits for a new progress event from each client. Earlier events do not count."""
+        self.broken_so_far()
         for client in self._clients:
             client.wait_for("progress")
 

@@ -171,7 +171,6 @@ def change_hops(box: Box, changes: int, seed: int, crowd: Crowd) -> None:
     for _ in range(changes):
         change = source.draw()
         box.set_next_hops(change.hosts, change.kind)
-        crowd.broken_so_far()  # This consumes the reports from before the change.
         crowd.wait_report()
         crowd.wait_report()
 

@@ -161,7 +161,6 @@ class Operator:
 
     def wait_requests(self) -> int:
         """Waits for a request on each connection, and returns the number of broken ones."""
-        self.crowd.broken_so_far()  # Consume the earlier reports first.
         for _ in range(REPORTS):
             self.crowd.wait_report()
         return self.crowd.broken_so_far()

@@ -70,9 +70,7 @@ def test_transfers_survive_an_uplink_failure(box: LabBox, crowd: Crowd) -> None:
     two_uplinks.route_hosts(box, [0])
     # Reorder the hosts, because in the same order each would keep its connections.
     two_uplinks.route_clients(box, [0], [2, 3, 1])
-    crowd.wait_report()
-    crowd.wait_report()
-    assert dataplane(box, "stray_forwarded") > before
+    wait_for(lambda: dataplane(box, "stray_forwarded") > before, "forwarded strays")
     seen = {"eth0": "up", "eth1": "down"}
     for host in box.host_ids:
         wait_for(

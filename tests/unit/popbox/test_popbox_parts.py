@@ -4,6 +4,7 @@
 import io
 import json
 import re
+import threading
 import tomllib
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,7 +21,7 @@ from pyxdp_gossip.popbox import Box, BoxError, agents, commands, names, routes
 from pyxdp_gossip.popbox.changes import NEXT_HOPS_MIN, ChangeSource, reorder
 from pyxdp_gossip.popbox.client import Outcome
 from pyxdp_gossip.popbox.comparison import DemoOptions, DemoResult, PhaseResult
-from pyxdp_gossip.popbox.crowd import Client, Tally, tally
+from pyxdp_gossip.popbox.crowd import Client, Crowd, Tally, tally
 from pyxdp_gossip.popbox.observer import Observed
 from pyxdp_gossip.popbox.phase import Http3Tally
 
@@ -231,3 +232,24 @@ def test_client_whose_pipe_was_closed_before_its_end_counts_as_exited() -> None:
     process: Any = SimpleNamespace(name="clients", popen=SimpleNamespace(stdout=pipe), log_tail=str)
     with pytest.raises(BoxError, match="clients exited"):
         Client(process).wait_for("ready")
+
+
+def test_report_from_before_the_wait_does_not_end_it() -> None:
+    def output():
+        yield b'{"event": "progress", "broken": 0}'
+        is_queued.set()
+        is_awaited.wait()
+        yield b'{"event": "progress", "broken": 7}'
+
+    def wait_for(name):
+        is_awaited.set()
+        return Client.wait_for(client, name)
+
+    is_queued, is_awaited = threading.Event(), threading.Event()
+    client = Client(SimpleNamespace(popen=SimpleNamespace(stdout=output())))
+    client.wait_for = wait_for
+    crowd = Crowd(SimpleNamespace(client_ids=[]), connections=0, seed=1)
+    crowd._clients.append(client)
+    is_queued.wait()
+    crowd.wait_report()
+    assert client.broken == 7
