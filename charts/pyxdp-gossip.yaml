@@ -16,7 +16,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 ---
 # Source: pyxdp-gossip/templates/permissions.yaml
 apiVersion: v1
@@ -27,7 +27,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 ---
 # Source: pyxdp-gossip/templates/agent.yaml
 # The first agent writes a random key into this Secret, so the key is in no manifest or Helm release.
@@ -39,7 +39,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 ---
 # Source: pyxdp-gossip/templates/agent.yaml
 apiVersion: v1
@@ -50,7 +50,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 data:
   settings.toml: ""
 ---
@@ -62,7 +62,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 rules:
   - {apiGroups: [""], resources: [services], verbs: [list, watch]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
@@ -77,7 +77,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 rules:
   - {apiGroups: [""], resources: [nodes], verbs: [list, watch, patch]}
 ---
@@ -89,7 +89,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: pyxdp-gossip}
 subjects:
   - {kind: ServiceAccount, name: pyxdp-gossip, namespace: pyxdp-gossip}
@@ -102,7 +102,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: pyxdp-gossip-janitor}
 subjects:
   - {kind: ServiceAccount, name: pyxdp-gossip-janitor, namespace: pyxdp-gossip}
@@ -116,7 +116,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create, patch]}
   - {apiGroups: [""], resources: [secrets], resourceNames: [pyxdp-gossip], verbs: [list, watch, patch]}
@@ -133,7 +133,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 rules:
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [pyxdp-gossip], verbs: [get, delete]}
   - {apiGroups: [batch], resources: [jobs], resourceNames: [pyxdp-gossip-uninstall], verbs: [get]}
@@ -148,7 +148,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: pyxdp-gossip}
 subjects:
   - {kind: ServiceAccount, name: pyxdp-gossip, namespace: pyxdp-gossip}
@@ -162,7 +162,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: pyxdp-gossip-janitor}
 subjects:
   - {kind: ServiceAccount, name: pyxdp-gossip-janitor, namespace: pyxdp-gossip}
@@ -177,7 +177,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   clusterIP: None
   ipFamilyPolicy: PreferDualStack
@@ -194,7 +194,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   selector:
     matchLabels:
@@ -207,7 +207,7 @@ spec:
         app.kubernetes.io/component: agent
         app.kubernetes.io/instance: pyxdp-gossip
         app.kubernetes.io/name: pyxdp-gossip
-        app.kubernetes.io/version: 0.7.0
+        app.kubernetes.io/version: 0.8.0
       annotations:
         kubectl.kubernetes.io/default-container: agent
         pyxdp-gossip/settings: "e3b0c44298fc1c14"
@@ -313,7 +313,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   selector:
     matchLabels:
@@ -325,7 +325,7 @@ spec:
         app.kubernetes.io/component: janitor
         app.kubernetes.io/name: pyxdp-gossip
         app.kubernetes.io/instance: "pyxdp-gossip"
-        app.kubernetes.io/version: "0.7.0"
+        app.kubernetes.io/version: "0.8.0"
     spec:
       serviceAccountName: pyxdp-gossip-janitor
       imagePullSecrets: []
@@ -359,7 +359,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   matchConstraints:
     resourceRules:
@@ -404,7 +404,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pyxdp-gossip
     app.kubernetes.io/instance: "pyxdp-gossip"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   policyName: pyxdp-gossip
   validationActions: [Deny]

@@ -1,8 +1,8 @@
 # The image that `make image` has built, in your registry. It is required, in one of two forms:
-#   image: registry.example.net/pyxdp-gossip:0.7.0
+#   image: registry.example.net/pyxdp-gossip:0.8.0
 #   image:
 #     repository: registry.example.net/pyxdp-gossip
-#     tag: 0.7.0           # by default the chart's appVersion
+#     tag: 0.8.0           # by default the chart's appVersion
 #     digest: sha256:...   # optional
 #     pullPolicy: Always   # optional; it overrides imagePullPolicy
 imagePullPolicy: IfNotPresent

@@ -29,7 +29,7 @@ spec:
       hostNetwork: true
       containers:
         - name: agent
-          image: registry.example.net/pyxdp-gossip:0.7.0
+          image: registry.example.net/pyxdp-gossip:0.8.0
           args:
             - run
             - --config=/etc/pyxdp-gossip/$(NODE_NAME).toml

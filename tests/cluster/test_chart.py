@@ -30,7 +30,7 @@ def agents(objects):
     ("image", "name"),
     [
         ("ours:1", "ours:1"),
-        ({"repository": "ours"}, "ours:0.7.0"),
+        ({"repository": "ours"}, "ours:0.8.0"),
         ({"repository": "ours", "tag": 20261228}, "ours:20261228"),
         ({"repository": "ours", "tag": "a", "digest": "sha256:ff"}, "ours:a@sha256:ff"),
     ],
