@@ -32,6 +32,7 @@ import os
 import select
 import socket
 import struct
+import sys
 import threading
 import warnings
 from enum import Enum, auto
@@ -232,7 +233,8 @@ class Borrower:
                 # The shutdown wakes the thread if it is blocked in accept() or recv().
                 sock.shutdown(socket.SHUT_RDWR)
         # The garbage collector may call `close` in the borrower's thread, which cannot join itself.
-        if threading.current_thread() is not self._thread:
+        # It also does so at the interpreter's shutdown, when no thread runs or can be joined.
+        if threading.current_thread() is not self._thread and not sys.is_finalizing():
             self._thread.join(AGENT_WAIT_S)
         with self._array_lock:
             self.disown()
