@@ -43,14 +43,21 @@ def test_lost_strays_of_the_program_or_the_loop_are_reported(make_box: MakeBox) 
     pop.close()
 
 
-def test_loop_sends_the_strays_where_a_veth_drops_those_of_the_program(make_box: MakeBox) -> None:
+@pytest.mark.parametrize("is_later", [False, True], ids=["from the start", "later"])
+def test_loop_sends_the_strays_where_a_veth_drops_those_of_the_program(
+    make_box: MakeBox, is_later: bool
+) -> None:
     box = make_box(hosts=2)
-    box.run_in(box.router_namespace(), ["ip", "link", "set", names.host_port(2), "xdpdrv", "off"])
+    detach = ["ip", "link", "set", names.host_port(2), "xdpdrv", "off"]
+    if not is_later:
+        box.run_in(box.router_namespace(), detach)
     box.set_next_hops([1])
     with closing(Connection(box, 4).connect()) as connection:
         assert connection.ask() == 1
         box.start_agent(1, init_settings())
         box.start_agent(2, init_settings())
+        if is_later:
+            box.run_in(box.router_namespace(), detach)
         wait_for(lambda: box.status(2)["forwarding"] == "copy", "the loop")
         box.set_next_hops([2])
         assert connection.ask() == 1

@@ -100,9 +100,7 @@ class XskControl:
         self.stop(waits=False)
         uplink = self._uplinks[0]
         attached, device = self._attachments.for_uplink(uplink), uplink.device
-        self._stands_by = loops_stand_by(self._settings.config.dataplane) and (
-            attached.mode == "skb" or delivers_xdp_tx(device)
-        )
+        self._stands_by = self._may_stand_by()
         self.loops = loops = XskLoops(
             self._settings, self._maps, self._config.flood, attached.mode, uplink.link.vlan,
             self._closer,
@@ -113,6 +111,12 @@ class XskControl:
             self.stop()
             raise HostError(missing.reason)
         self._config.set_forwarding(self.mode, stands_by=self._stands_by)
+
+    def _may_stand_by(self) -> bool:
+        uplink = self._uplinks[0]
+        return loops_stand_by(self._settings.config.dataplane) and (
+            self._attachments.for_uplink(uplink).mode == "skb" or delivers_xdp_tx(uplink.device)
+        )
 
     def stop(self, *, waits: bool = True) -> None:
         """Stops the AF_XDP loops after they have sent all pending frames. Idempotent.
@@ -139,6 +143,7 @@ class XskControl:
             return
         if queues is not None:
             self.loops.follow(self._uplinks[0].device, queues)
+            self._stands_by = self._may_stand_by()
         self.loops.open()
         self._config.set_forwarding(self.mode, stands_by=self._stands_by)
 
