@@ -116,7 +116,6 @@
 				 * final step */ \
 	X(too_big)		/* The packet is too big; value: outer IP length; bound: MTU;
 				 * final step */ \
-	X(no_checksum)		/* The outer checksum cannot be derived; final step */ \
 	X(no_headroom)		/* The frame lacks headroom for the outer headers; final step */ \
 	X(observes)		/* The service is in observe mode, so nothing is sent;
 				 * final step */ \

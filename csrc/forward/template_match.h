@@ -58,13 +58,11 @@ static inline bool xg_template_reapply(__u8 *dst, const struct xg_template *tmpl
 	const __u8 *l3 = frame + tmpl->len;
 	const __u16 ethertype = *l3 >> 4 == 6 ? XG_ETHERTYPE_IPV6 : XG_ETHERTYPE_IPV4;
 	struct xg_packet packet = { .l3_offset = 0 };
-	__u32 sum;
 
 	return xg_parse_ip(l3, end, ethertype, &packet) == XG_PARSE_OK &&
 	       xg_outer_ip_len(tmpl, &packet) <= tmpl->mtu &&
-	       xg_sum_for(tmpl, l3, end, &packet, &sum) == 0 &&
 	       xg_template_apply(dst, dst + XG_TEMPLATE_BYTES, tmpl, &packet,
-				 xg_mark_in(tmpl, frame), sum);
+				 xg_mark_in(tmpl, frame), xg_sum_for(tmpl, l3, end, &packet));
 }
 
 /* Returns whether the template has produced the frame, with any mark, and any changes in transit.

@@ -193,8 +193,6 @@ static inline void xg_trace_size(const struct xg_forwarder *forwarder,
 		code = XG_STEP_fragmented;
 	else if (verdict == XG_COUNT_too_big)
 		code = XG_STEP_too_big;
-	else if (verdict == XG_COUNT_no_checksum)
-		code = XG_STEP_no_checksum;
 	else if (verdict == XG_COUNT_no_headroom)
 		code = XG_STEP_no_headroom;
 	xg_trace(forwarder, code, xg_outer_ip_len(tmpl, packet), tmpl->mtu);

@@ -83,13 +83,6 @@ XG_INLINE struct xg_cut xg_plan_cut(const __u8 *l4, const void *end, const struc
 	return (struct xg_cut){ count, header_len, ((payload + count - 1) / count + 1) & ~1u };
 }
 
-/* Returns whether a TCP segment's pieces need an outer checksum that xg_sum_for() cannot derive. */
-XG_INLINE int xg_cut_lacks_sum(const struct xg_template *tmpl, const struct xg_packet *packet)
-{
-	return (tmpl->flags & XG_TEMPLATE_IPV6) && (tmpl->flags & XG_TEMPLATE_SUM) &&
-	       packet->family == 6 && packet->l4_offset - packet->l3_offset != XG_IPV6_LEN;
-}
-
 /* Returns the length of the payload of piece `number`. */
 XG_INLINE __u32 xg_cut_payload_len(const struct xg_packet *packet, struct xg_cut cut, __u32 number)
 {

@@ -360,16 +360,16 @@ XG_INLINE int xg_inner_sum(const void *l3, const void *end, const struct xg_pack
 	return 0;
 }
 
-/* Sets `*sum` to the `inner_sum` with which `tmpl` is written for the packet at `l3`. Returns 0, or
- * -1 if the packet cannot be sent: if no sum can be derived, only IPv4 may fall back to a checksum
- * of 0 (RFC 8200 section 8.1). */
-XG_INLINE int xg_sum_for(const struct xg_template *tmpl, const void *l3, const void *end,
-			 const struct xg_packet *packet, __u32 *sum)
+/* Returns the `inner_sum` with which `tmpl` is written for the packet at `l3`. If none can be
+ * derived, the outer checksum stays 0. IPv6 allows that in a tunnel (RFC 8200 section 8.1). */
+XG_INLINE __u32 xg_sum_for(const struct xg_template *tmpl, const void *l3, const void *end,
+			   const struct xg_packet *packet)
 {
-	*sum = XG_NO_SUM;
-	if (!(tmpl->flags & XG_TEMPLATE_SUM) || xg_inner_sum(l3, end, packet, sum) == 0)
-		return 0;
-	return tmpl->flags & XG_TEMPLATE_IPV6 ? -1 : 0;
+	__u32 sum = XG_NO_SUM;
+
+	if (tmpl->flags & XG_TEMPLATE_SUM)
+		xg_inner_sum(l3, end, packet, &sum);
+	return sum;
 }
 
 #endif

@@ -63,9 +63,9 @@ XG_INLINE void xg_note_stray(void *frame, const void *end, const struct xg_packe
 	__u32 inner_sum;
 
 	if ((__u8 *)frame + XG_ETH_LEN > (const __u8 *)end || !tmpl->len ||
-	    xg_outer_ip_len(tmpl, packet) > tmpl->mtu ||
-	    xg_sum_for(tmpl, (__u8 *)frame + XG_MASKED(l3_offset, 0x1f), end, packet, &inner_sum))
+	    xg_outer_ip_len(tmpl, packet) > tmpl->mtu)
 		return;
+	inner_sum = xg_sum_for(tmpl, (__u8 *)frame + XG_MASKED(l3_offset, 0x1f), end, packet);
 	note->route = index << 22 | tags << 20 | (xg_flow_hash(packet) & 0xfffff);
 	note->inner_sum = inner_sum;
 	note->ip_len = packet->ip_len;

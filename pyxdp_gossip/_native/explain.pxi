@@ -22,8 +22,8 @@ cdef extern from "packet/header_template.h" nogil:
     u32 xg_outer_ip_len(const xg_template *tmpl, const xg_packet *packet) noexcept
     u32 xg_template_apply(void *dst, const void *end, const xg_template *tmpl,
                           const xg_packet *packet, u8 mark, u32 inner_sum) noexcept
-    int xg_sum_for(const xg_template *tmpl, const void *l3, const void *end,
-                   const xg_packet *packet, u32 *sum) noexcept
+    u32 xg_sum_for(const xg_template *tmpl, const void *l3, const void *end,
+                   const xg_packet *packet) noexcept
 
 
 cdef extern from "forward/template_match.h" nogil:
@@ -281,15 +281,14 @@ def apply_template(template not None, frame not None, u8 mark=0):
     cdef _ExactBuffer given = exact_copy(frame, 0), out
     cdef const u8 *end = given.content + given.length
     cdef xg_packet packet
-    cdef u32 length, written, inner_sum = 0
+    cdef u32 length, written, inner_sum
     need("template", len(packed), sizeof(xg_template))
     if xg_parse_frame(given.content, end, &packet) != XG_PARSE_OK:
         raise ValueError("the frame does not contain a valid TCP or UDP packet")
     length = xg_outer_ip_len(tmpl, &packet)
     if length > tmpl.mtu:
         raise ValueError(f"the outer packet has {length} bytes, but the path MTU is {tmpl.mtu}")
-    if xg_sum_for(tmpl, given.content + packet.l3_offset, end, &packet, &inner_sum):
-        raise ValueError("the packet has no checksum from which to derive the outer checksum")
+    inner_sum = xg_sum_for(tmpl, given.content + packet.l3_offset, end, &packet)
     out = exact_copy(b"", tmpl.len)
     written = xg_template_apply(out.start, out.start + tmpl.len, tmpl, &packet, mark, inner_sum)
     if not written:

@@ -319,12 +319,6 @@ WORDINGS: Final[Mapping[str, Wording]] = {
         "No, the packet has {value} bytes with tunnel headers, but the MTU is {bound}.",
         "The packet is dropped. Its sender gets an ICMP error, if such an error may be sent.",
     ),
-    "no_checksum": Wording(
-        SIZE,
-        "No, the packet has no checksum that the tunnel can use.",
-        "Over IPv6, the tunnel's UDP checksum is mandatory, and is computed from the inner "
-        "packet's checksum.",
-    ),
     "no_headroom": Wording(
         SIZE,
         "No, the driver left no room for the tunnel headers in front of the frame.",

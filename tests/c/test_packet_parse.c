@@ -86,16 +86,11 @@ static int apply_all(void)
 	while ((frame = read_frame(&len))) {
 		struct xg_packet packet = {0};
 		uint8_t *room = malloc(tmpl.len);
-		uint32_t sum = 0;
+		uint32_t sum;
 
 		if (!room || xg_parse_frame(frame, frame + len, &packet) != XG_PARSE_OK)
 			abort();
-		if (xg_sum_for(&tmpl, frame + packet.l3_offset, frame + len, &packet, &sum)) {
-			printf("none\n");
-			free(room);
-			free(frame);
-			continue;
-		}
+		sum = xg_sum_for(&tmpl, frame + packet.l3_offset, frame + len, &packet);
 		if (xg_template_apply(room, room + tmpl.len - 1, &tmpl, &packet, mark, sum) != 0)
 			abort();
 		if (xg_template_apply(room, room + tmpl.len, &tmpl, &packet, mark, sum) != tmpl.len)

@@ -160,8 +160,7 @@ def _ipv6_rows(flavour: Flavour) -> Iterator[CutRow]:
         ("an atomic fragment", IPv6ExtHdrFragment(id=7) / stray),
         ("headers of 128 bytes", destination_options(64) / tcp(State.OTHER, options=[NOP] * 4)),
     ):
-        row = cut_row(flavour, name, ip(6) / headers, MTU)
-        yield CutRow(name, row.frame, (), "no_checksum") if flavour.checksum else row
+        yield cut_row(flavour, name, ip(6) / headers, MTU)
 
 
 def _add_to_field(frame: bytes, at: int, amount: int) -> bytes:

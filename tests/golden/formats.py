@@ -84,10 +84,10 @@ def _shim(flavour: Flavour, inner: Any, ends: tuple[Address, Address], mark: int
 
 def outer(flavour: Flavour, payload: Any, ends: tuple[Address, Address], *, tos: int = 0,
           flow: int = 0, port: int = 51515, inner_family: int = 4,
-          with_udp: bool = False, is_summed: bool = False) -> Any:  # fmt: skip
+          with_udp: bool = False, is_summed: bool | None = None) -> Any:  # fmt: skip
     """Returns the outer IP header, and a UDP header if needed, followed by `payload`.
 
-    Over IPv4 the UDP checksum is 0, unless `is_summed` is set.
+    The UDP checksum is 0 unless `is_summed` is true, which by default is `flavour.checksum`.
     """
     source, destination = map(str, ends)
     has_udp = with_udp or flavour.name != "ipip"
@@ -97,7 +97,7 @@ def outer(flavour: Flavour, payload: Any, ends: tuple[Address, Address], *, tos:
     else:
         layers = IPv6(src=source, dst=destination, tc=tos, fl=flow, hlim=64, nh=protocol)
     if has_udp:
-        check = {} if flavour.checksum or is_summed else {"chksum": 0}
+        check = {} if (flavour.checksum if is_summed is None else is_summed) else {"chksum": 0}
         layers = layers / UDP(sport=port, dport=TUNNEL_PORT, **check)
     # The payload is added as raw bytes, because scapy binds UDP ports to its own layers.
     return layers / Raw(bytes(payload))
@@ -151,29 +151,29 @@ def row(description: str, frame: bytes, verdict: str, output: bytes | None = Non
     return Golden(description, frame, verdict, frame if output is None else output)
 
 
-def _shapes(state: State) -> Iterator[tuple[str, Any, bool]]:
-    """Yields a description, a frame, and whether the packet's own checksum covers all of it."""
+def _shapes(state: State) -> Iterator[tuple[str, Any]]:
+    """Yields a description and a frame. Some have no checksum that covers all of the packet."""
     payload = Raw(b"an odd number of bytes.")
     for family in (4, 6):
         name = f"IPv{family}"
-        yield f"{name}, TCP", ethernet() / ip(family) / tcp(state) / payload, True
-        yield f"{name}, UDP", ethernet() / ip(family) / udp(state) / payload, True
-        yield f"{name}, UDP without payload", ethernet() / ip(family) / udp(state), True
+        yield f"{name}, TCP", ethernet() / ip(family) / tcp(state) / payload
+        yield f"{name}, UDP", ethernet() / ip(family) / udp(state) / payload
+        yield f"{name}, UDP without payload", ethernet() / ip(family) / udp(state)
         for tos in (0x02, 0xB9, 0xFF):
             frame = ethernet() / ip(family, tos=tos) / tcp(state) / payload
-            yield f"{name}, TOS {tos:#x}", frame, True
+            yield f"{name}, TOS {tos:#x}", frame
         tagged = ethernet(Dot1AD(vlan=5), Dot1Q(vlan=6)) / ip(family) / tcp(state) / payload
-        yield f"{name}, two tags", tagged, True
+        yield f"{name}, two tags", tagged
         frame = ethernet() / ip(family) / udp(state, chksum=0) / payload
-        yield f"{name}, UDP with no checksum", frame, False
+        yield f"{name}, UDP with no checksum", frame
         longer = ethernet() / ip(family) / udp(state, len=12) / payload
-        yield f"{name}, UDP shorter than its packet", longer, False
+        yield f"{name}, UDP shorter than its packet", longer
     options = ethernet() / ip(4, options=b"\x94\x04\x00\x00") / tcp(state) / payload
-    yield "IPv4 options", options, True
-    yield "first fragment", ethernet() / ip(4, flags="MF", id=77) / tcp(state) / payload, False
-    yield "extension", ethernet() / ip(6) / IPv6ExtHdrDestOpt() / tcp(state) / payload, False
+    yield "IPv4 options", options
+    yield "first fragment", ethernet() / ip(4, flags="MF", id=77) / tcp(state) / payload
+    yield "extension", ethernet() / ip(6) / IPv6ExtHdrDestOpt() / tcp(state) / payload
     first = ethernet() / ip(6) / IPv6ExtHdrFragment(m=1, id=7) / tcp(state) / payload
-    yield "first IPv6 fragment", first, False
+    yield "first IPv6 fragment", first
 
 
 def sent_rows(flavour: Flavour) -> Iterator[Golden]:
@@ -183,15 +183,12 @@ def sent_rows(flavour: Flavour) -> Iterator[Golden]:
         (State.OTHER_VLAN, ROUTES[VLAN_PEER], "stray_forwarded"),
         (State.ABSENT, FLOOD, "miss_flooded"),
     ):
-        for name, layers, has_sum in _shapes(state):
+        for name, layers in _shapes(state):
             frame = bytes(layers)
             if verdict == "miss_flooded" and parse(frame).protocol == 17:
                 # A UDP packet that is not in the table opens a session, and is not flooded.
                 continue
             description = f"{name}, {state.name}"
-            if flavour.checksum and not has_sum:
-                yield row(description, frame, "no_checksum")
-                continue
             yield row(description, frame, verdict, encapsulated(flavour, frame, route))
     for family, header in ((4, 20), (6, 40)):
         payload_max = MTU - flavour.overhead - header - 20

@@ -193,8 +193,6 @@ def wrap(
     inner = frame[packet.l3 : packet.l3 + packet.length]
     if packet.length > fits and world.sent is not None:
         if parts := cut(packet, frame, fits):
-            if world.flavour.checksum and not has_checksum(inner, packet):
-                return "no_checksum", frame
             world.sent += [encapsulate(world, route, part, piece, mark) for piece, part in parts]
             return "fragmented", frame
         parts = pieces(packet, frame, fits)
@@ -207,8 +205,6 @@ def wrap(
     if packet.length > fits:
         icmp_error = too_big_error(frame, packet, fits)
         return ("too_big", frame) if icmp_error is None else ("too_big_answered", icmp_error)
-    if world.flavour.checksum and not has_checksum(inner, packet):
-        return "no_checksum", frame
     model_odd.remember(world, frame, packet, route, mark)
     return verdict, encapsulate(world, route, frame, packet, mark)
 

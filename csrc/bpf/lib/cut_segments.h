@@ -40,8 +40,7 @@ __noinline int write_cut_headers(struct packet_buffer *buffer, const struct xg_p
 		     buffer->payload_sum + (__u16)~sum);
 	piece = *packet;
 	piece.ip_len = buffer->cut.header_len + len;
-	if (xg_sum_for(tmpl, buffer->headers, buffer->headers + XG_CUT_HEADERS_MAX, &piece, &sum))
-		return 0;
+	sum = xg_sum_for(tmpl, buffer->headers, buffer->headers + XG_CUT_HEADERS_MAX, &piece);
 	return build_headers(the_merged_frame(), tmpl, &piece, sum);
 }
 
@@ -129,8 +128,6 @@ __noinline enum xg_verdict send_cut(struct __sk_buff *skb, const struct xg_packe
 
 	if (!packet || !tmpl)
 		return XG_COUNT_too_big;
-	if (xg_cut_lacks_sum(tmpl, packet))
-		return XG_COUNT_no_checksum;
 	if (!(buffer = take_buffer()))
 		return XG_COUNT_too_big;
 	has_failed = !plan_cut_of_skb(skb, packet, xg_inner_mtu(tmpl), &buffer->cut) ||

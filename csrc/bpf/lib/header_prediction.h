@@ -93,10 +93,11 @@ static __always_inline enum xg_verdict send_predicted(struct xdp_md *ctx,
 		return XG_REDIRECTED;
 	tmpl = bpf_map_lookup_elem(&templates, &index);
 	if (!tmpl || tmpl->len == 0 || tmpl->len > XG_TEMPLATE_BYTES ||
-	    xg_outer_ip_len(tmpl, packet) > tmpl->mtu ||
-	    xg_sum_for(tmpl, (void *)(long)ctx->data + XG_ETH_LEN, (void *)(long)ctx->data_end,
-		       packet, &inner_sum) ||
-	    move_head(ctx, XG_ETH_LEN - (int)tmpl->len))
+	    xg_outer_ip_len(tmpl, packet) > tmpl->mtu)
+		return XG_NO_VERDICT;
+	inner_sum = xg_sum_for(tmpl, (void *)(long)ctx->data + XG_ETH_LEN,
+			       (void *)(long)ctx->data_end, packet);
+	if (move_head(ctx, XG_ETH_LEN - (int)tmpl->len))
 		return XG_NO_VERDICT;
 	if (is_for_loop)
 		count(XG_COUNT_loop_behind);

@@ -139,8 +139,6 @@ __noinline enum xg_verdict send_split(struct __sk_buff *skb, struct xg_packet *p
 		return XG_COUNT_too_big;
 	tail_sum = sum_of(split->tail, XG_SPLIT_TAIL_MAX);
 	head_sum = sum + (__u16)~tail_sum;
-	if (!check_be && (tmpl->flags & XG_TEMPLATE_IPV6) && (tmpl->flags & XG_TEMPLATE_SUM))
-		return XG_COUNT_no_checksum;
 	if (!check_be || !(tmpl->flags & XG_TEMPLATE_SUM))
 		head_sum = tail_sum = UNSUMMED;
 	payload_at = tmpl->len + (packet->family == 4 ? XG_IPV4_LEN : IPV6_HEADERS_LEN);

@@ -81,8 +81,7 @@ static __always_inline enum xg_verdict encapsulate_here(struct xdp_md *ctx,
 	}
 	data = (void *)(long)ctx->data;
 	end = (void *)(long)ctx->data_end;
-	if (xg_sum_for(tmpl, data + XG_MASKED(packet->l3_offset, 0x7ff), end, packet, &inner_sum))
-		return XG_COUNT_no_checksum;
+	inner_sum = xg_sum_for(tmpl, data + XG_MASKED(packet->l3_offset, 0x7ff), end, packet);
 	if (move_head(ctx, (int)packet->l3_offset - (int)tmpl->len)) {
 		verdict = handle_no_headroom(ctx, packet, index, mark);
 		goto not_sent_here;

@@ -5,20 +5,24 @@ import socket
 
 import pytest
 
+from pyxdp_gossip import RemoteNode, Session
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import Settings
 from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.kept import KeepPop
+from tests.box.packets.udp_sockets import udp_socket
 from tests.box.pop import assert_nothing_broke, change_hops, nothing_misdelivered
+from tests.box.sockets import VIPS
 from tests.box.table_truth import wait_tables_match
 from tests.box.traffic import Connection, session_of
-from tests.waiting import WAIT_TIMEOUT_S
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 pytestmark = pytest.mark.slow
 
 CONNECTIONS = 40
-REFUSED = ("tunnel_malformed", "tunnel_bad_cookie", "tunnel_bad_source", "no_checksum")
+SO_NO_CHECK = 11  # With this option, a socket sends UDP over IPv4 without a checksum.
+REFUSED = ("tunnel_malformed", "tunnel_bad_cookie", "tunnel_bad_source")
 GROUPS = {4: "239.192.7.1:7946", 6: "[ff05::7:1]:7946"}
 # All other tests use GUE over IPv4. test_formats_bpf.py covers every other combination.
 FORMATS = [("gue", 6), ("geneve", 6), ("vxlan", 4), ("ipip", 6)]
@@ -63,6 +67,30 @@ def test_connections_of_both_families_survive_in_each_tunnel_format(
         for connection in made:
             connection.close()
     assert {name: pop.count_all(name) for name in REFUSED} == refused
+
+
+@pytest.mark.parametrize("plane", ["xsk", "xdp"])
+def test_datagrams_that_have_no_usable_checksum_pass_a_tunnel_over_ipv6(
+    make_box, plane: str
+) -> None:
+    box = make_box(hosts=2, mtu=1600)
+    udp = [{"vip": vip, "port": names.VIP_PORT, "protocol": "udp"} for vip in VIPS.values()]
+    box.start_agents(settings=settings("gue", 6, plane) | {"service": udp})
+    for family, size, no_check in ((4, 100, 1), (4, 4000, 0), (6, 4000, 0)):
+        vip = (VIPS[family], names.VIP_PORT)
+        with (
+            udp_socket(box.client_namespace(1), family, "", 0) as client,
+            udp_socket(box.host_namespace(1), family, *vip) as server,
+        ):
+            client.connect(vip)
+            client.setsockopt(socket.SOL_SOCKET, SO_NO_CHECK, no_check)
+            session = Session.udp(client.getsockname()[:2], vip)
+            RemoteNode(box.agent(1).config).claim(session)
+            other = RemoteNode(box.agent(2).config)
+            wait_for(lambda: other.owner(session) == 1, "the claim")  # noqa: B023
+            box.set_next_hops([2])
+            client.send(bytes(size))
+            assert server.recv(2 * size) == bytes(size)
 
 
 def test_fragments_of_the_hosts_own_vxlan_network_arrive(make_box) -> None:

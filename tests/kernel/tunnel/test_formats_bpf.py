@@ -78,7 +78,4 @@ def test_xdp_and_loop_match_the_golden_packets_of_each_format(
 
 def fails_at_encapsulation(row: Golden) -> bool:
     """Returns whether the row is a stray whose fault is found only when it is encapsulated."""
-    return (
-        row.ending in ("too_big", "too_big_answered", "no_checksum")
-        and "ABSENT" not in row.description
-    )
+    return row.ending in ("too_big", "too_big_answered") and "ABSENT" not in row.description

@@ -70,7 +70,6 @@ LEADS_TO = {
     "ecn_kept": DELIVERED,
     "ecn_changed": DELIVERED,
     "ecn_lost": {"tunnel_ecn_dropped"},
-    "no_checksum": {"no_checksum"},
     "no_headroom": {"no_headroom"},
 }
 

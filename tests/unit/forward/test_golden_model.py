@@ -46,7 +46,7 @@ NEED_A_KERNEL = {
     "chain_refused",
     "merged_lost",
 }
-OF_OTHER_FORMATS = {"no_checksum"}  # tests/golden/formats.py
+UNUSED = {"no_checksum"}  # csrc/packet/stats.h has the reason.
 NEED_A_LOOP = {"fragmented"}  # tests/golden/cutting.py and fragmenting.py
 
 
@@ -88,13 +88,13 @@ def all_verdicts() -> set[str]:
 def test_every_verdict_has_a_golden_packet_or_needs_a_kernel() -> None:
     shown = {golden.ending for rows in ROWS.values() for golden in rows}
     assert shown <= all_verdicts()
-    assert all_verdicts() - shown == NEED_A_KERNEL | OF_OTHER_FORMATS | NEED_A_LOOP
+    assert all_verdicts() - shown == NEED_A_KERNEL | UNUSED | NEED_A_LOOP
 
 
 def test_decision_table_names_every_verdict_and_only_existing_tests() -> None:
     page = (ROOT / "docs/internals/decision-table.md").read_text()
     code = set(re.findall(r"`([^`]+)`", page))
-    assert all_verdicts() - code == set()
+    assert all_verdicts() - code == UNUSED
     tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("*.py"))
     rows = {word for word in code if re.fullmatch(r"(test_\w+|\w+_rows)", word)}
     assert {word for word in rows if f"def {word}(" not in tests} == set()

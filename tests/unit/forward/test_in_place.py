@@ -59,8 +59,6 @@ def uncut(flavour, frames):
 
     def is_cut(frame):
         ((verdict, _),) = forwarder.forward([frame])
-        if verdict == "no_checksum":  # In place, an oversized segment gets its ICMP error first.
-            return run(world, bytes(frame))[0] != verdict
         if verdict != "fragmented":
             return False
         first = forwarder.fragments(frame)[0]

@@ -75,7 +75,7 @@ def test_golden_packets_cover_all_steps_of_the_default_settings() -> None:
                 step.name for step in xg.explain(frame, forwarder, kernel_knows=knows).steps
             )
     assert set(step_names()) - seen == {
-        "cookie_no_room", "flood_no_headers", "fragmented", "kernel_assumed", "no_checksum",
+        "cookie_no_room", "flood_no_headers", "fragmented", "kernel_assumed",
         "no_headroom", "observes", "other_closed", "owner_empty_headers", "syn_for_program",
         # tests/unit/cli/test_hand_off_explained.py has the steps of the hand-off.
         "handed_here", "wanted", "exempt", "no_taker", "taker", "refused_off", "refused_draining",
