@@ -21,6 +21,7 @@ from tests.kernel.earlier_connections import earlier_connections
 from tests.kernel.xsk_link import until
 from tests.model.formats import ETHERTYPES, FLAVOURS, Flavour
 from tests.model.parser import parse
+from tests.unit.forward.tunnel_formats import has_full_checksum
 from tests.vm.guest.far_devices import (
     ETHERNET_BYTES,
     FarDevices,
@@ -68,7 +69,10 @@ def tunnel(host: HostUnderTest, host_link: Ends, flavour: Flavour) -> Iterator[T
 
 
 def strays(flavour: Flavour, family: int) -> list[Row]:
-    """Returns the golden strays that are forwarded to PEER without an outer VLAN tag."""
+    """Returns the golden strays that are forwarded to PEER without an outer VLAN tag.
+
+    A kernel's device that requires checksums over IPv6 refuses a stray that is sent without.
+    """
     return [
         row
         for row in rows_of(flavour)
@@ -76,6 +80,7 @@ def strays(flavour: Flavour, family: int) -> list[Row]:
         and row.output[:6] == mac(PEER)
         and int.from_bytes(row.output[12:14]) == ETHERTYPES[flavour.version]
         and parse(row.frame).family == family
+        and (has_full_checksum(row.frame) or not flavour.checksum)
     ]
 
 
