@@ -110,9 +110,9 @@ static bool encapsulate(struct rte_mbuf *frame, const struct xg_packet *packet,
 	char *data = rte_pktmbuf_mtod(frame, char *), *l3 = data + packet->l3_offset;
 	uint32_t sum;
 
-	if (xg_outer_ip_len(tmpl, packet) > tmpl->mtu ||
-	    xg_sum_for(tmpl, l3, data + frame->data_len, packet, &sum))
+	if (xg_outer_ip_len(tmpl, packet) > tmpl->mtu)
 		return false;
+	sum = xg_sum_for(tmpl, l3, data + frame->data_len, packet);
 	data = rte_pktmbuf_prepend(frame, tmpl->len - packet->l3_offset);
 	return data && xg_template_apply(data, l3, tmpl, packet, 0, sum);
 }

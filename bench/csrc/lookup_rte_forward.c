@@ -54,8 +54,9 @@ static void encapsulate(struct xg_frame *frame, const struct xg_packet *packet,
 	uint8_t *l3 = frame->data + packet->l3_offset, *end = frame->data + frame->len;
 	uint32_t sum;
 
-	if (xg_outer_ip_len(tmpl, packet) > tmpl->mtu || xg_sum_for(tmpl, l3, end, packet, &sum))
+	if (xg_outer_ip_len(tmpl, packet) > tmpl->mtu)
 		abort();
+	sum = xg_sum_for(tmpl, l3, end, packet);
 	frame->data = l3 - tmpl->len;
 	frame->len = end - frame->data;
 	xg_template_apply(frame->data, l3, tmpl, packet, mark, sum);
