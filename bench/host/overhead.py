@@ -53,7 +53,7 @@ BOUND_BY: Final = (
     "client, nginx, veth, programs and agent. added_us: what ours adds to it. Native XDP on a veth "
     "switches GSO off at the peer and linearises what arrives: the driver's cost, so the fair peer "
     "is XDP_PASS. The figures include the tc filters that a UDP service needs. The POP has "
-    "one host, except for ours-xsk-pair, whose second agent gets no clients and is not counted."
+    "one host, except for ours-xdp-pair, whose second agent gets no clients and is not counted."
 )
 IRQ_TIME: Final = (
     "this kernel counts the time of interrupts, and of the XDP programs in them, apart: boot it "
@@ -197,7 +197,7 @@ def beside_a_peer(scene: Scene, hand_off: bool) -> Iterator[Counters]:
         peer.spawn(settings_of(host, "xdp", DEFAULT, hand_off))
         stack.callback(peer.stop)
         peer.wait_ready()
-        counters = stack.enter_context(ours("xsk", DEFAULT)(scene, hand_off))
+        counters = stack.enter_context(ours("xdp", DEFAULT)(scene, hand_off))
         yield counters
         if not peer.stats()["dataplane"]["probe_answered"]:
             raise RuntimeError("the two agents have not formed a POP")
@@ -217,10 +217,10 @@ def of_format(encapsulation: str) -> Variant:
 
 DEFAULT, *OTHER_FORMATS = ENCAPSULATIONS
 VARIANTS: Final = (
-    Variant("ours-xdp", ours("xdp", DEFAULT), encapsulation=DEFAULT),
-    Variant("ours-xsk", ours("xsk", DEFAULT), encapsulation=DEFAULT, loads=ALL_LOADS),
-    Variant("ours-xsk-crowded", ours("xsk", DEFAULT), encapsulation=DEFAULT, is_crowded=True),
-    Variant("ours-xsk-pair", beside_a_peer, DEFAULT, ("XDP_PASS",), (ANNOUNCED, LATE)),
+    Variant("ours-xdp", ours("xdp", DEFAULT), encapsulation=DEFAULT, loads=ALL_LOADS),
+    Variant("ours-xsk", ours("xsk", DEFAULT), encapsulation=DEFAULT),
+    Variant("ours-xdp-crowded", ours("xdp", DEFAULT), encapsulation=DEFAULT, is_crowded=True),
+    Variant("ours-xdp-pair", beside_a_peer, DEFAULT, ("XDP_PASS",), (ANNOUNCED, LATE)),
     *map(of_format, OTHER_FORMATS),
     Variant("assess", assess, peers=("nothing",)),
 )

@@ -20,8 +20,8 @@ COLUMNS: Final = ("what", "ours", "unit", "compared with", "theirs", "ratio", "q
 """The columns of every table, on a page or in a terminal. Other keys appear only in the file."""
 DISPLAY_NAMES: Final = {
     "ours-xdp": "XDP program",
-    "ours-xsk-crowded": "AF_XDP loop, beside 100,000 open connections",
-    "ours-xsk-pair": "AF_XDP loop, in a POP of two",
+    "ours-xdp-crowded": "XDP program, beside 100,000 open connections",
+    "ours-xdp-pair": "XDP program, in a POP of two",
     "ours-xsk": "AF_XDP loop",
     "ours-xsk-loop": "AF_XDP loop, without the XDP program's overflow",
     "ours-xsk-alone": "AF_XDP loop behind a bare redirect",

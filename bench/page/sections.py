@@ -36,7 +36,7 @@ class Section:
                 yield name, row
 
 
-def _load(what: str, variant: str = "ours-xsk", peer: str = "XDP_PASS") -> dict[str, str]:
+def _load(what: str, variant: str = "ours-xdp", peer: str = "XDP_PASS") -> dict[str, str]:
     return {"what": what, "variant": variant, "peer": peer}
 
 
@@ -58,16 +58,16 @@ OWN_TRAFFIC: Final = Section(
     {
         "requests on open connections": _load("requests"),
         "requests, compared with no XDP program": _load("requests", peer="nothing"),
-        "requests, beside 100,000 idle connections": _load("requests", "ours-xsk-crowded"),
+        "requests, beside 100,000 idle connections": _load("requests", "ours-xdp-crowded"),
         "HTTP/2 requests": _load("HTTP/2 requests"),
         "HTTP/3 requests": _load("HTTP/3 requests"),
         "bulk transfers": _load("bulk"),
         "new connections that close at once": _load("connections"),
         "the same, compared with no XDP program": _load("connections", peer="nothing"),
         "new connections that live long enough to be announced": _load("announced connections"),
-        "the same in a POP of two": _load("announced connections", "ours-xsk-pair"),
+        "the same in a POP of two": _load("announced connections", "ours-xdp-pair"),
         "the same, with two packets after the proxy's close": _load(
-            "connections with late packets", "ours-xsk-pair"
+            "connections with late packets", "ours-xdp-pair"
         ),
         "new HTTPS connections": _load("HTTPS connections"),
         "new HTTPS connections, compared with no XDP program": _load(

@@ -34,7 +34,7 @@ updateStrategy:
 config: ""
 
 # Set no CPU limit: a throttled agent delays the packets that it forwards.
-# The agent needs about 225 MiB with two CPUs and one RX queue, and 380 MiB with 512 CPUs and many
+# The agent needs about 233 MiB with two CPUs and one RX queue, and 390 MiB with 512 CPUs and many
 # queues, before its session tables grow; see docs/measurements.md.
 # This request suits a POP with 1.5 million IPv4 sessions. Add 80 MiB for each further million.
 # The session tables grow to at most a quarter of a memory limit.

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 RINGBUF = 27  # BPF_MAP_TYPE_RINGBUF
 LARGEST_PAGE = 1 << 16
 # These figures are in docs/measurements.md.
-SMALL_HOST_MIB, MORE_QUEUES_MIB, MORE_FOR_512_CPUS_MIB = 225, 56, 100
+SMALL_HOST_MIB, MORE_QUEUES_MIB, MORE_FOR_512_CPUS_MIB = 233, 56, 100
 
 
 def resident_mib(host: AgentHost, queues: int) -> int:
