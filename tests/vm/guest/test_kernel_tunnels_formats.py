@@ -19,9 +19,8 @@ from tests.golden.world import OWN_MAC, PEER, VIPS, mac, mapped
 from tests.kernel.dataplane_fixture import DEVICE, OUTSIDE, HostUnderTest, host_under_test
 from tests.kernel.earlier_connections import earlier_connections
 from tests.kernel.xsk_link import until
-from tests.model.formats import ETHERTYPES, FLAVOURS, Flavour
+from tests.model.formats import ETHERTYPES, FLAVOURS, Flavour, has_checksum
 from tests.model.parser import parse
-from tests.unit.forward.tunnel_formats import has_full_checksum
 from tests.vm.guest.far_devices import (
     ETHERNET_BYTES,
     FarDevices,
@@ -80,7 +79,7 @@ def strays(flavour: Flavour, family: int) -> list[Row]:
         and row.output[:6] == mac(PEER)
         and int.from_bytes(row.output[12:14]) == ETHERTYPES[flavour.version]
         and parse(row.frame).family == family
-        and (has_full_checksum(row.frame) or not flavour.checksum)
+        and (has_checksum(inner(row), parse(row.frame)) or not flavour.checksum)
     ]
 
 
