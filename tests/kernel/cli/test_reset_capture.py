@@ -73,7 +73,7 @@ def assess_one_reset(
         return signal.SIGINT
 
     monkeypatch.setattr(signal, "pthread_sigmask", lambda *_: set())
-    monkeypatch.setattr(signal, "sigtimedwait", reset_and_interrupt)
+    monkeypatch.setattr("pyxdp_gossip.cli.assess.command.wait_for_signal", reset_and_interrupt)
     words = ["--interface", DEVICE, "--json", *services]
     return pair[0].run(CliRunner().invoke, assess_command, words)
 
