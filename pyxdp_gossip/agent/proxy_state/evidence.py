@@ -54,6 +54,7 @@ class Evidence:
         has_check: whether the service has a health check.
         has_vip: whether the VIP is local, or None if it never was, as with TPROXY or NAT.
         is_seen: whether the agent sees the replies, without which it learns no QUIC session.
+        was_read: whether the kernel has listed the listeners. If not, none of them is found.
     """
 
     server: Server
@@ -61,6 +62,7 @@ class Evidence:
     has_check: bool = False
     has_vip: bool | None = True
     is_seen: bool = True
+    was_read: bool = True
 
     @property
     def needs_listener(self) -> bool:

@@ -176,6 +176,10 @@ class Servers:
         is_new = rules and rules != self._listened_under.get(service)
         return Server.MAYBE_NAT if is_new else Server.NOTHING
 
+    def was_read(self, service: Service) -> bool:
+        """Returns whether the service's listeners are known, which needs tcp_diag or udp_diag."""
+        return service.port in self._read_ports.get(service.protocol, ())
+
     def had_server(self, service: Service) -> bool:
         """Returns whether a local socket is known to have served the service."""
         return service in self._listened_under or self._context.slots[service] in self._accepted_at
@@ -210,7 +214,7 @@ class Servers:
             for service, server in found
             if server in MISSING
             and service not in restarting
-            and service.port in self._read_ports.get(service.protocol, ())
+            and self.was_read(service)
             and service in self._context.slots
             and (service.protocol == "tcp" or self.had_server(service))
             and not self._is_served(service)

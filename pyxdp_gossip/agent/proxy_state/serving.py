@@ -217,6 +217,7 @@ class Serving:
             passes_check=service not in self.without_backend and passes_check,
             has_check=result is not None,
             has_vip=has_vip,
+            was_read=self.servers.was_read(service),
         )
 
     def _accepts(self, service: Service) -> bool:

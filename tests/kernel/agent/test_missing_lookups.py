@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests an agent that cannot look up conntrack entries, and one that drops CAP_SYS_ADMIN.
+"""Tests agents that cannot look up conntrack entries or listeners, or that drop CAP_SYS_ADMIN.
 
 This machine's conntrack may be built in. tests/servers runs kernels in which it is a module.
 """
@@ -39,6 +39,15 @@ MODULE_HIDDEN = (
     "unshare", "--mount", "sh", "-c", 'mount -t tmpfs none /sys/module; exec "$@"', "",
     sys.executable, "-c", PRELUDE,
 )  # fmt: skip
+# Runs the command as on a kernel that has tcp_diag only while the file in argv[1] exists.
+DIAG_BY_FILE = """
+import os, runpy, sys
+from pyxdp_gossip.linux.netlink import listeners
+query, module = listeners.query_all, sys.argv[1]
+listeners.query_all = lambda *request: os.stat(module) and query(*request)  # It raises ENOENT.
+sys.argv = sys.argv[sys.argv.index("pyxdp_gossip"):]
+runpy.run_module("pyxdp_gossip", run_name="__main__")
+"""
 DROP = {"PYXDP_GOSSIP_DROP_SYS_ADMIN": "1"}
 Setup = tuple[AgentHost, Namespace]
 
@@ -159,3 +168,23 @@ def test_every_thread_drops_sys_admin_on_request(lone_agent: AgentHost, drops: b
     assert all(thread["NoNewPrivs"] == "1" for thread in threads) or not drops
     lone_agent.stop(agent)
     assert lone_agent.attached() == []
+
+
+def test_listener_is_reported_missing_only_after_a_lookup(setup: Setup) -> None:
+    host, far = setup
+    module = host.folder / "tcp_diag"
+
+    def refusals() -> list[str | None]:
+        return [service["refusal"] for service in status(host)["services"]]
+
+    host.tables["service"] = [{"vip": VIP, "port": [80, 81, 82], "protocol": "tcp"}]
+    host.configure({"gossip": {"expect": 1}, "dataplane": {"hand_off": True}})
+    with host.namespace.run(socket.create_server, ("", 80)):
+        host.start_synced(through=(sys.executable, "-c", DIAG_BY_FILE, str(module)))
+        assert refusals() == [None, None, None]
+        far.run(socket.create_connection, (VIP, 80), WAIT_TIMEOUT_S).close()
+        with pytest.raises(ConnectionRefusedError):
+            far.run(socket.create_connection, (VIP, 81), WAIT_TIMEOUT_S)
+        assert refusals() == [None, "no_listener", None]
+        module.touch()
+        wait_for(lambda: refusals() == [None, "no_listener", "no_listener"], "the listing")
