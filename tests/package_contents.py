@@ -2,13 +2,15 @@
 """Checks built packages: `python -m tests.package_contents FOLDER`.
 
 No file may name a folder of the build machine, no library may search an absolute path, and each
-bundled library must have its licence. `make test-slow` and `make release` check their packages.
+bundled library must have its licence. A Debian package must contain the dependencies for each
+Python that it supports. `make test-slow` and `make release` check their packages.
 """
 
 from __future__ import annotations
 
 import gzip
 import io
+import itertools
 import re
 import subprocess
 import sys
@@ -19,7 +21,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from elftools.elf.elffile import ELFFile
+from packaging.metadata import Metadata
+from packaging.utils import canonicalize_name
 
+from packages.deb import PYTHONS
 from tools.paths import ROOT
 
 
@@ -46,8 +51,26 @@ def search_paths(library: bytes) -> Iterator[str]:
             yield from filter(None, getattr(tag, "runpath", getattr(tag, "rpath", "")).split(":"))
 
 
+def missing_dependencies(files: dict[str, bytes]) -> Iterator[str]:
+    """Finds what pip has left out, because it evaluates markers for the Python that runs it."""
+    bundled = [
+        Metadata.from_email(data, validate=False)
+        for name, data in files.items()
+        if name.endswith(".dist-info/METADATA")
+    ]
+    names = {canonicalize_name(metadata.name) for metadata in bundled}
+    for metadata, python in itertools.product(bundled, PYTHONS):
+        environment = {"python_version": python, "python_full_version": f"{python}.0"}
+        for needed in metadata.requires_dist or ():
+            applies = needed.marker is None or needed.marker.evaluate(environment)
+            if applies and canonicalize_name(needed.name) not in names:
+                yield f"{metadata.name} lacks {needed.name} on Python {python}"
+
+
 def faults_of(package: Path) -> Iterator[str]:
     files, folders = files_of(package), build_folders()
+    if package.suffix == ".deb":
+        yield from missing_dependencies(files)
     for name, data in files.items():
         plain = gzip.decompress(data) if name.endswith(".gz") else data
         for folder in filter(plain.__contains__, folders):

@@ -21,8 +21,8 @@ cp "$package" "$root/package.deb"
 chroot "$root" dpkg --install /package.deb
 extra=$("$python" -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))
 	["project"]["optional-dependencies"]["kubernetes"])')
-series=$(chroot "$root" python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])')
-"$python" -m pip install -qq --no-compile --only-binary=:all: --python-version="$series" \
+# pip selects dependencies for the Python that runs it, even with --python-version.
+"$python" -m pip --python "$root/usr/bin/python3" install -qq --no-compile --only-binary=:all: \
 	--target="$root/usr/lib/pyxdp-gossip" $extra
 chroot "$root" python3 -m compileall -q /usr/lib/pyxdp-gossip
 rm -r "$root/package.deb" "$root/var/cache/apt" "$root/var/lib/apt/lists"
