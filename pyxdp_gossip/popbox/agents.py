@@ -139,6 +139,9 @@ class Agent:
     def signal(self, number: Signals) -> None:
         self._running().send(number)
 
+    def freeze(self) -> None:
+        self._running().freeze()
+
     def stop(self, number: Signals = LEAVE) -> int:
         """Makes the agent leave the POP, or sends another signal, and returns the exit status."""
         status = self._running().stop(number)

@@ -387,7 +387,7 @@ class Box:
         self._agents[host].kill()
 
     def freeze_agent(self, host: int) -> None:
-        self._agents[host].signal(signal.SIGSTOP)
+        self._agents[host].freeze()
 
     def thaw_agent(self, host: int) -> None:
         self._agents[host].signal(signal.SIGCONT)

@@ -98,6 +98,16 @@ class Process:
     def send(self, number: signal.Signals) -> None:
         self.popen.send_signal(number)
 
+    def freeze(self) -> None:
+        """Sends SIGSTOP, and waits until every thread has stopped.
+
+        One thread receives the signal and stops the others. They keep running for as long as it
+        waits in the kernel, for example for the RTNL lock.
+        """
+        self.send(signal.SIGSTOP)
+        if self.popen.returncode is None:
+            os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+
     def stop(self, number: signal.Signals, timeout_s: float = PATIENCE_S) -> int:
         """Sends a signal, waits for the process to exit, and returns its exit status.
 

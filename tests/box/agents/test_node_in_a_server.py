@@ -254,7 +254,7 @@ def test_starved_node_names_the_gil_and_finds_a_dead_host(make_box, connect):
     servers = serve(box, on_signal=BUSY)
     moved, lost = connect(box, 2), connect(box, 3)
     for _ in range(4):  # As the control, a node is late for another reason.
-        servers[0].send(signal.SIGSTOP)
+        servers[0].freeze()
         time.sleep(0.6)
         servers[0].send(signal.SIGCONT)
         assert "starved" not in str(box.status(1)["problems"])

@@ -97,7 +97,7 @@ def test_hand_off_reports_a_proxy_that_has_listened_only_for_a_moment(make_box):
     box.stop_proxy(1)
     pop.wait_problem(1, "no_listener")
     agent = box.agent(1).process
-    agent.send(signal.SIGSTOP)  # No poll sees the listener.
+    agent.freeze()  # No poll sees the listener.
     box.start_proxy(1)
     assert nat.is_accepted(box, 1, names.VIP_PORT)
     box.stop_proxy(1)

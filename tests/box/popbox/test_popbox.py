@@ -5,6 +5,7 @@ import os
 import resource
 import subprocess
 import sys
+import threading
 from collections.abc import Callable
 from pathlib import Path
 
@@ -28,6 +29,13 @@ from pyxdp_gossip.popbox import Box
 with Box(hosts=2, clients=1) as box:
     print("up", flush=True)
     sys.stdin.read()
+"""
+# The main thread waits in the kernel, where SIGSTOP does not wake it, until the FIFO is opened.
+BLOCKED = """
+import os, sys, threading, time
+threading.Thread(target=time.sleep, args=(3600,)).start()
+opening = os.POSIX_SPAWN_OPEN, 0, sys.argv[1], os.O_RDONLY, 0
+os.posix_spawnp("true", ["true"], {}, file_actions=[opening])
 """
 
 
@@ -328,3 +336,19 @@ def test_failed_agent_start_reports_the_agents_error(make_box: MakeBox) -> None:
     box = make_box(hosts=1, proxy="none")
     with pytest.raises(BoxError, match=r"agent of host 1 exited with status 2: .*\[host\] address"):
         box.start_agent(1, {"host": {"address": "wrong"}})
+
+
+def test_no_thread_of_a_frozen_process_runs(make_box: MakeBox, tmp_path: Path) -> None:
+    os.mkfifo(fifo := tmp_path / "fifo")
+    argv = [sys.executable, "-c", BLOCKED, str(fifo)]
+    process = make_box(hosts=2, proxy="none").start_on_host(1, "blocked", argv)
+
+    def states() -> list[str]:
+        tasks = Path(f"/proc/{process.pid}/task").iterdir()
+        return sorted((task / "stat").read_text().rpartition(")")[2].split()[0] for task in tasks)
+
+    children = Path(f"/proc/{process.pid}/task/{process.pid}/children")
+    wait_for(lambda: states() == ["D", "S"] and children.read_text(), "the wait in the kernel")
+    threading.Timer(0.2, fifo.write_text, [""]).start()
+    process.freeze()
+    assert states() == ["T", "T"]

@@ -73,7 +73,7 @@ class Director(ExitStack):
     def flap(self, down_s):
         """Takes the link down while the director has a SYN to send."""
         space = self.box.host_namespace(self.host)
-        self._process.send(signal.SIGSTOP)
+        self._process.freeze()
         with call_inside(self.box.client_namespace(1), socket.socket) as client:
             client.setblocking(False)
             client.connect_ex((self.box.vip, self.box.port))
