@@ -16,6 +16,7 @@ from collections.abc import Container, Iterable
 from dataclasses import replace
 
 from pyxdp_gossip.agent.dataplane.uplink_choice import (
+    group_conflict,
     read_id_file,
     underlay_address,
     with_interface,
@@ -42,12 +43,18 @@ class IdentityChooser:
         self.is_picked = config.host.id == AUTO_ID
 
     def choose(self, running: Config | None) -> Config:
-        """Returns the configuration for the next start. It raises as `with_identity`.
+        """Returns the configuration for the next start.
 
         Args:
             running: the configuration of the previous start, whose live settings continue.
+
+        Raises:
+            ConfigError: the multicast group does not fit this host's uplinks.
+            HostError: as in `with_identity`.
         """
         config = replace(running, host=self._config.host) if running else self._config
+        if conflict := group_conflict(config):
+            raise ConfigError(str(conflict))
         return with_identity(config, self._taken)
 
     def exclude(self, ids: Iterable[int]) -> None:

@@ -14,7 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from pyxdp_gossip.addresses import Address
+from pyxdp_gossip.agent.problems import Fault
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.config.gossip import lists_members
 from pyxdp_gossip.config.host import HOST_ID_MAX
 from pyxdp_gossip.config.member_list import MemberList
 from pyxdp_gossip.config.text_file import read_text
@@ -56,9 +58,43 @@ def with_interface(config: Config) -> Config:
     Raises:
         HostError: no interface fits, or several do and none has the default route.
     """
+    uplinks = _usable_uplinks(config)
+    if not uplinks:
+        return config
+    several = tuple(uplinks) if len(uplinks) > 1 and not config.gossip.group else ()
+    return replace(config, host=replace(config.host, interface=uplinks[0], interfaces=several))
+
+
+def group_conflict(config: Config) -> Fault | None:
+    """Returns a fault if `with_interface` leaves out an uplink on which members reach this host.
+
+    They reach an address on `lo` through any uplink. Hosts that list no members meet only on a
+    shared link, because multicast gossip is not routed.
+
+    Raises:
+        HostError: no interface fits, or the host has no address.
+    """
+    if not config.gossip.group or not lists_members(config.gossip):
+        return None
+    if len(uplinks := _usable_uplinks(config)) < 2:
+        return None
+    address = underlay_address(with_interface(config))
+    holder = netlink.interface_with(address)
+    if holder is None or is_ethernet(netlink.link(holder)):
+        return None
+    return Fault(
+        f"{address} is on {holder}, so the other hosts' packets can arrive on "
+        f"{' and '.join(uplinks)}, but multicast works with only one uplink",
+        f"remove [gossip] group on all hosts, and list their addresses on {holder} as the members; "
+        "or set [host] interface if only one uplink gets those packets",
+    )
+
+
+def _usable_uplinks(config: Config) -> list[str]:
+    """Returns the interfaces that can be served together, or [] if the configuration names them."""
     pattern = config.host.interface or "*"
     if not set(pattern) & set("*?["):
-        return config
+        return []
     names = [name for _, name in socket.if_nameindex() if fnmatchcase(name, pattern)]
     if not config.host.interface or len(names) != 1:
         address = config.host.address
@@ -68,11 +104,10 @@ def with_interface(config: Config) -> Config:
             matching = f' that matches "{pattern}"' if config.host.interface else ""
             raise HostError(f"no interface{matching} has the default route: set [host] interface")
     uplinks = names[:1]
-    for name in () if config.gossip.group else names[1:]:
+    for name in names[1:]:
         if not automatic_uplink_conflict([*uplinks, name]):
             uplinks.append(name)
-    several = tuple(uplinks) if len(uplinks) > 1 else ()
-    return replace(config, host=replace(config.host, interface=uplinks[0], interfaces=several))
+    return uplinks
 
 
 def _best_first(config: Config, names: list[str]) -> list[str]:

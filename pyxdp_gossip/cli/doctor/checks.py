@@ -11,7 +11,11 @@ from typing import Final
 
 from pyxdp_gossip.addresses import Address
 from pyxdp_gossip.agent.dataplane.identity import with_identity
-from pyxdp_gossip.agent.dataplane.uplink_choice import underlay_address, with_interface
+from pyxdp_gossip.agent.dataplane.uplink_choice import (
+    group_conflict,
+    underlay_address,
+    with_interface,
+)
 from pyxdp_gossip.capabilities.report import features
 from pyxdp_gossip.cli.doctor import host as doctor_host
 from pyxdp_gossip.cli.doctor import network as doctor_network
@@ -101,8 +105,11 @@ def build_context(path: Path | None, interface: str | None) -> CheckContext:
             file.
     """
     config, key_problem = (None, "") if path is None else load(path)
+    conflict = None
     if config:
-        with suppress(HostError):  # The `interface` check reports the cause.
+        with suppress(HostError):  # The checks of the interface and the address report the cause.
+            conflict = group_conflict(config)
+        with suppress(HostError):
             # The steps are separate, so that the interface is kept even if `with_identity` fails.
             config = with_interface(config)
             config = with_identity(config)
@@ -124,6 +131,7 @@ def build_context(path: Path | None, interface: str | None) -> CheckContext:
         members=MemberSource(config.gossip, address.version if address else 4).poll()
         if config
         else ResolvedMembers(),
+        group_conflict=conflict,
     )
 
 

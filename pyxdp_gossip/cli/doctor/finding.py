@@ -60,6 +60,7 @@ class CheckContext:
         capabilities: The numbers of this process's effective capabilities.
         other_interfaces: The names of this host's additional interfaces.
         members: The other hosts' addresses, from the configured addresses, names and members file.
+        group_conflict: The reason why the agent refuses the multicast group on this host, or None.
     """
 
     config: Config | None
@@ -72,3 +73,4 @@ class CheckContext:
     capabilities: frozenset[int]
     other_interfaces: tuple[str, ...] = ()
     members: ResolvedMembers = NO_MEMBERS
+    group_conflict: Fault | None = None
