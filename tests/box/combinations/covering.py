@@ -40,7 +40,7 @@ IMPOSSIBLE: Final = (
     {"server": list(servers.WITH_NODE), "second": _OF_AGENTS},
     {"server": list(servers.WITH_NODE), "file": ["added-by-reload"]},
     {"state": ["agent-down"], "first": ["agent-reloads"]},
-    {"uplink": ["two"], "file": ["ipip", "xdp-plane"]},  # The agent refuses these with `members`.
+    {"uplink": ["two"], "file": ["ipip"]},  # The agent refuses it with `members`.
     {"uplink": list(links.STACKED), "state": ["crowded"]},  # This is too much for a guest.
 )
 """Each entry lists values of several dimensions that cannot occur together."""

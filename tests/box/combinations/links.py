@@ -119,7 +119,7 @@ def _two_uplinks(pop: Pop) -> None:
     pop.addresses = lambda host: addresses(host) + two_uplinks.default_route(both)
     for host in box.host_ids:
         pop.set("host", (host,), address=two_uplinks.address(host))
-    pop.set("gossip", members=[two_uplinks.address(host) for host in box.host_ids])
+    pop.set("gossip", group=None, members=[two_uplinks.address(host) for host in box.host_ids])
 
     def route(hosts: list[int]) -> None:
         box.set_next_hops(hosts)

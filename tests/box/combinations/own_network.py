@@ -82,11 +82,12 @@ def network_state(pop: Pop, host: int) -> set[str]:
 
 
 def remove_agents(pop: Pop) -> None:
-    """Stops the agents and the nodes, and runs `detach` where an agent was killed."""
+    """Stops the agents and the nodes, and runs `detach` after a node or a killed agent."""
     box = pop.box
     for host in box.live_hosts() if pop.stage.has_agents else ():
         if host in pop.nodes:
             pop.nodes[host].stop(LEAVE)
+            box.output(host, "detach")
         elif box.agent(host).process is not None:
             box.stop_agent(host)
         elif box.agent(host).log.exists():

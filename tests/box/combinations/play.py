@@ -21,7 +21,9 @@ from collections import Counter
 from dataclasses import asdict, replace
 from typing import Final
 
+from pyxdp_gossip.addresses import format_endpoint
 from pyxdp_gossip.agent.dataplane.checks.host_settings import CHECKS
+from pyxdp_gossip.config.gossip import DEFAULT_GROUPS, DEFAULT_PORT
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.interrupts import interruptible
@@ -107,8 +109,11 @@ class Script:
         for host in hosts:
             pop.ip(host, links.addresses(host))
             stage.settings[host]["service"] = []
-            if self._family == 6:
+        if self._family == 6:
+            for host in hosts:
                 pop.set("host", (host,), address=pop.address_of(host))
+            group = format_endpoint(DEFAULT_GROUPS[6], DEFAULT_PORT)
+            pop.set("gossip", group=group, members=[pop.address_of(1)])
         pop.add_service(names.VIP_PORT, "tcp")
         if "host-dies" in self._events:
             events.make_downloads_endless(pop)

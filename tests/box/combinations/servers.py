@@ -138,7 +138,7 @@ def _start_nodes(pop: Pop, device: str) -> None:
     stage = pop.stage
     for host in pop.box.host_ids:
         agent, release = pop.box.agent(host), stage.releases.get(host)
-        agent.configure(stage.settings[host])
+        stage.configure(host)
         argv = ["env", f"PYTHONPATH={build.released(release)}"] if release else []
         argv += [sys.executable, NODE_SERVER, str(agent.config), str(host), pop.vip]
         argv += [str(names.VIP_PORT), device, "node" if stage.has_agents else "none"]

@@ -23,6 +23,7 @@ SAMPLE = {
     "first=agent-restarts": [],
     "uplink=bridge,server=direct-and-DNAT,first=proxy-stops": ["reported: clients_unseen"],
     "mtu=1500,server=HAProxy,file=added-by-reload,first=proxy-reloads": [],
+    "family=IPv6,server=node,state=last-release": [],
 }
 """Maps each combination to what its agents must report."""
 
@@ -68,7 +69,7 @@ def test_red_row_is_on_the_page_and_is_reduced_to_the_values_that_matter(
 
 @pytest.mark.usefixtures("no_box")
 @pytest.mark.parametrize(
-    "name", SAMPLE, ids=["bridge with a firewall", "bridge with DNAT", "reloads"]
+    "name", SAMPLE, ids=["bridge with a firewall", "bridge with DNAT", "reloads", "nodes on IPv6"]
 )
 def test_combination_keeps_its_connections_or_reports_why_not(name: str) -> None:
     row = row_of(situation_of(name))

@@ -66,7 +66,7 @@ def udp_servers(*hosts: int) -> Action:
 
 def _quic_server(stage: Stage, host: int) -> Server:
     agent = stage.box.agent(host)
-    agent.configure(stage.settings[host])
+    stage.configure(host)
     return host, "quic", ["tests.box.quic_server", str(agent.config), names.VIP4, str(QUIC_PORT)]
 
 

@@ -34,7 +34,7 @@ def xdp_servers(kind: str, vip: str = names.VIP4, *, has_node: bool) -> Action:
         for host in box.host_ids:
             agent = box.agent(host)
             if agent.process is None:
-                agent.configure(stage.settings[host])
+                stage.configure(host)
             argv = python_command(
                 "tests.box.situations.traffic.xdp_servers", kind, str(agent.config), vip
             )
