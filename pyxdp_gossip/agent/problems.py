@@ -109,7 +109,7 @@ UNOWNED_STRAYS: Final = _declare(
     "from this POP serve the same VIP, or clients use connections closed long ago",
     "check that `pyxdp-gossip members` lists all other hosts; if multicast does not reach them, "
     "list one of them in [gossip] members",
-    "Stays listed for a minute.",
+    "Stays listed for a minute. It may be missed while another host's agent is down or behind.",
 )
 CLIENTS_UNSEEN: Final = _declare(
     "clients_unseen",

@@ -7,7 +7,8 @@ owns them. The check counts these resets in a short window, and rules out their 
 * Port scans and ACK floods carry no data, so only clients that sent data count.
 * A flood with data exceeds the rate limit for socket queries, and never retransmits. Each miss
   above that limit therefore cancels one reset by the agent. Real clients above the limit do
-  retransmit, and count when the XDP program resets them.
+  retransmit, and count when the XDP program resets them. While the tables are incomplete, a far
+  higher limit applies, so the agent's resets do not count.
 * A few clients always send on connections that ended long ago, so the resets must amount to a
   share of this host's own sessions.
 * The stack may have a connection that no XDP program can find, as behind a data plane that
