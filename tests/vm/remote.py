@@ -101,7 +101,9 @@ def start_agent(config: str, key: str, prelude: str = "") -> None:
     """Starts the agent after the statements of `prelude`, without waiting. Call `ready` to wait."""
     configure(config, key)
     READY.unlink(missing_ok=True)
-    main = f"{prelude}\nimport runpy; runpy.run_module('pyxdp_gossip', run_name='__main__')"
+    main = f"""{prelude}
+from tests.vm.timeouts import extend_timeouts; extend_timeouts()
+import runpy; runpy.run_module("pyxdp_gossip", run_name="__main__")"""
     words = ["-c", main, "run", "--config", str(CONFIG), "--ready-file", str(READY)]
     with LOG.open("wb") as log:
         _agents.append(subprocess.Popen([sys.executable, *words], stdout=log, stderr=log))
@@ -132,10 +134,17 @@ def counters() -> Any:
     return json.loads(STATS.read_text())
 
 
+def send_signal(process: subprocess.Popen, called: str) -> None:
+    """Sends a signal. After SIGSTOP, it waits until every thread has stopped."""
+    process.send_signal(signal.Signals[called])
+    if called == "SIGSTOP":
+        os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+
+
 @call
 def signal_agent(called: str) -> None:
     """Sends a signal, such as "SIGSTOP", to the agent."""
-    _agents[-1].send_signal(signal.Signals[called])
+    send_signal(_agents[-1], called)
 
 
 @call

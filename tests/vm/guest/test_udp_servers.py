@@ -13,8 +13,8 @@ from types import SimpleNamespace
 import pytest
 
 from pyxdp_gossip import MemberState, Session
-from pyxdp_gossip.api.client import send_request
 from pyxdp_gossip.popbox.processes import python_command
+from tests.box.control import request_at
 from tests.box.quic_client import QuicClient, dialer
 from tests.box.situations.traffic.servers import HTTP3_PORT
 from tests.kernel import nodes
@@ -121,7 +121,7 @@ def assert_clients_are_kept(pop, port, sockets, ask):
     wait_for(has_sessions, "the sessions")
     lead_to(pop.other, pop.router)
     wait_for(lambda: bypasses_the_stack(pop, port, ask), "replies through AF_XDP")
-    send_request(pop.owner.folder / "control.sock", "drain", timeout_s=WAIT_TIMEOUT_S)
+    request_at(pop.owner.folder / "control.sock", "drain")
     nodes.wait_for_state(pop.node, 1, MemberState.DRAINING)
     forwarded = pop.node.stats().stray_forwarded
     ask()

@@ -18,6 +18,7 @@ from tests.kernel.agent_host import DEVICE, agent_host, wait_for
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.nodes import SERVICES, Pair, both, configure, running
 from tests.vm.guest.two_hosts import bound
+from tests.vm.timeouts import extend_timeouts
 
 VRF, TABLE = "red", 10
 VIP, PORT = "198.51.100.1", 80
@@ -41,6 +42,7 @@ def verdict(node: Node) -> str:
 @pytest.fixture
 def hosts(tmp_path: Path) -> Iterator[Pair]:
     """Yields two hosts on one link, whose default routing tables have no route to each other."""
+    extend_timeouts()
     with (
         own_namespaces() as make,
         agent_host(make("a"), tmp_path, 1) as one,

@@ -14,6 +14,7 @@ from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, agent_hos
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.namespaces import Namespace
 from tests.kernel.nodes import SERVICES, Pair, both, configure
+from tests.vm.timeouts import extend_timeouts
 
 VIP, PORT = "198.51.100.1", 80
 CLIENT, ROUTER = "203.0.113.9", "10.8.0.1"
@@ -55,6 +56,7 @@ def two_hosts(
         connect: a function that creates a host's interface and returns its name.
         tag: the id of the router's VLAN, or None for no VLAN.
     """
+    extend_timeouts()
     with (
         own_namespaces() as make,
         agent_host(make("a"), folder, 1) as one,

@@ -11,6 +11,7 @@ from pathlib import Path
 from pyxdp_gossip import RemoteNode
 from tests.vm import remote
 from tests.vm.mixed import server
+from tests.vm.timeouts import TIMEOUT_S
 
 OUTPUT = remote.FOLDER / "program.log"
 _listeners: dict[tuple[str, int], socket.socket] = {}
@@ -40,13 +41,13 @@ def serve_udp(host, address, port):
 
 @remote.call
 def owners(sessions):
-    with RemoteNode(remote.CONFIG) as node:
+    with RemoteNode(remote.CONFIG, timeout_s=TIMEOUT_S) as node:
         return [node.owner(session) for session in sessions]
 
 
 @remote.call
 def set_draining(is_draining):
-    with RemoteNode(remote.CONFIG) as node:
+    with RemoteNode(remote.CONFIG, timeout_s=TIMEOUT_S) as node:
         (node.drain if is_draining else node.undrain)()
 
 
@@ -65,7 +66,7 @@ def program_output():
 
 @remote.call
 def signal_program(called):
-    _programs[-1].send_signal(signal.Signals[called])
+    remote.send_signal(_programs[-1], called)
 
 
 @remote.call

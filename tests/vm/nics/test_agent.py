@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip import MemberState
-from pyxdp_gossip.api.client import send_request
 from pyxdp_gossip.linux.drivers.quirks import LOSES_PROGRAM_ON_RESET
+from tests.box.control import request_at
 from tests.kernel.agent_host import DEVICE, AgentHost, wait_for
 from tests.kernel.namespaces import Namespace
 from tests.kernel.nodes import both, running, wait_for_state
@@ -61,7 +61,7 @@ def test_peer_detects_a_killed_agent_its_restart_and_a_link_flap(
             # The XDP program answers only known hosts. While igb resets its link, both agents may
             # finish their joins alone.
             control = Path(host.tables["control"]["socket"])
-            wait_for(lambda: send_request(control, "status")["members"], "host 1 to know host 2")
+            wait_for(lambda: request_at(control, "status")["members"], "host 1 to know host 2")
             agent.kill()
             agent.wait()
             # The host is not dead, because its XDP program answers probes.
