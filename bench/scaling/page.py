@@ -138,7 +138,7 @@ sizes | `make scaling` |"""
 MACHINE_TEXT: Final = """\
 ## Machine
 
-Except for the busy POP, the figures are from version {release}. {date}
+The figures are from version {release}. {date}
 The command was `{command}`."""
 HEALTH: Final[Columns] = {
     "found down": "found_down", "live peers down": "live_peers_found_down",
@@ -202,15 +202,10 @@ def table(rows: Sequence[Row], columns: Columns) -> str:
     return "\n".join(lines)
 
 
-def release_of(result: Result) -> str:
-    """Returns the version that a result was measured with. Older files do not name it."""
-    return str(result.machine.get("release", "0.3.0 or earlier"))
-
-
 def busy_paragraphs(busy: Result) -> Iterator[str]:
     """Yields the section on the benchmark `busy`."""
     yield BUSY_TEXT.format(
-        command=busy.command, release=release_of(busy), processor=busy.machine["cpu"]
+        command=busy.command, release=busy.machine["release"], processor=busy.machine["cpu"]
     )
     rows = [{**row, "core_percent": row["ours"] * row["opens_a_s"] / 1e4} for row in busy.rows]
     yield table(rows, BUSY)
@@ -244,7 +239,7 @@ def page(result: Result, machine: Iterable[str], busy: Result | None = None) -> 
         *section(SIMULATED_TEXT, "simulated", SIMULATED),
         *(busy_paragraphs(busy) if busy else ()),
         LARGE_TESTS,
-        MACHINE_TEXT.format(command=result.command, release=release_of(result), date=date),
+        MACHINE_TEXT.format(command=result.command, release=result.machine["release"], date=date),
         "\n".join(machine),
     ]
     return "\n\n".join(paragraphs) + "\n"

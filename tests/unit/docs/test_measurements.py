@@ -45,7 +45,7 @@ def test_each_red_row_is_shown() -> None:
 
     failing = section(PAGE, "The failing rows")
     assert items(failing) == items(section(SITUATIONS, "Red"))
-    assert f"{SITUATIONS.count(': RED: ')} of the generated" in failing.replace("Two", "2")
+    assert f"{SITUATIONS.count(': RED: ')} of the generated" in failing
 
 
 def test_readme_rounds_the_measured_costs() -> None:
