@@ -116,7 +116,7 @@ quick-setup: setup bpftool
 test-setup: quick-setup
 	@$(REQUIRE) $(DEBIAN_SLOW)
 
-## Run lint and the tests for each commit (4 minutes).
+## Run lint and the tests for each commit (5 to 11 minutes).
 test: quick-setup lint
 	@$(REGRESSION) -m "not slow and not full" tests
 

@@ -38,6 +38,8 @@ def start_agents(box):
         box.agent(host).wait_ready()
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 @pytest.mark.parametrize("has_agents", [True, False], ids=["agents", "control"])
 def test_connections_survive_changes_of_directors_and_backends(make_box, has_agents):
     def connect():
@@ -83,6 +85,8 @@ def test_connections_survive_changes_of_directors_and_backends(make_box, has_age
         assert sum(broken) > 0
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 def test_drain_command_alone_drains_a_backend(make_box):
     def wait_for_takers(host, takers):
         wait_for(lambda: box.status(host)["services"][0]["takers"] == takers, "the takers")

@@ -68,6 +68,8 @@ def test_each_golden_segment_leaves_in_its_pieces(link: Link, cutter: str) -> No
     check_rows(link, cutter, GUE_IPV4)
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 @pytest.mark.parametrize("flavour", FORMATS, ids=name_of)
 def test_golden_segments_leave_in_their_pieces_in_each_format(
     cutter: str, flavour: Flavour
@@ -117,6 +119,8 @@ def test_pieces_of_a_retransmission_take_its_new_path_and_avoid_the_loop(
     assert check_retransmission(link, family) == (2 if "loop" in cutter else 0)
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 def test_loop_cuts_a_retransmission_if_no_tc_program_can(family: int) -> None:
     with wired_host(mtu=MTU, is_frozen=True, **CUTTERS["loop"]) as (host, far):
         host.plane.attachments._split_secret = bytes(8)
@@ -124,6 +128,8 @@ def test_loop_cuts_a_retransmission_if_no_tc_program_can(family: int) -> None:
         assert check_retransmission(Link(host, far), family) == 6
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 @pytest.mark.parametrize("length", [1450, 1540], ids=["for one path", "for all paths"])
 def test_loop_cuts_each_copy_of_a_flood_for_its_own_path(family: int, length: int) -> None:
     headers, hosts = ip(family) / tcp(State.ABSENT), [PEER, VLAN_PEER, SMALL_MTU_PEER]
@@ -137,6 +143,8 @@ def test_loop_cuts_each_copy_of_a_flood_for_its_own_path(family: int, length: in
                 assert receive_later(link) == encapsulated(piece, route, FLOOD.mark)
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 @pytest.mark.parametrize("mode", ["loop", "generic loop"])
 def test_strays_are_cut_while_no_agent_runs(mode: str) -> None:
     rows = [row for row in cut_rows() if row.outputs[0][:6] != FLOOD.destination_mac]

@@ -79,6 +79,8 @@ def test_without_a_loop_udp_is_split_others_get_an_icmp_error_and_explain_agrees
     assert split == [row.description for row in whole if row.description.startswith("UDP")]
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 @pytest.mark.parametrize("mode", ["auto", "skb"])
 @pytest.mark.parametrize("flavour", only([GUE_IPV6], FLAVOURS), ids=name_of)
 def test_split_datagrams_are_the_models_fragments_and_no_note_is_forged(flavour, mode) -> None:

@@ -227,6 +227,8 @@ def test_node_that_gets_no_thread_can_start_later(
     assert_nothing_is_left(host)
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 @pytest.mark.parametrize("step", [full("attach_sessions"), "attach_packets"])
 def test_start_that_fails_at_the_last_step_detaches_everything(
     host: AgentHost, monkeypatch: pytest.MonkeyPatch, step: str

@@ -48,6 +48,8 @@ def test_forwarder_uses_the_table_that_the_gossip_fills(hosts):
         assert (verdict, Ether(sent)[IP].dst) == ("stray_forwarded", str(hosts[1].address))
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 def test_forwarder_follows_a_mac_address_and_an_mtu(hosts):
     with both(hosts) as (one, _):
         forwarder = to_host_2(one)
@@ -66,6 +68,8 @@ def test_forwarder_follows_a_mac_address_and_an_mtu(hosts):
         wait_for(lambda: forwarder.forward([long])[0][0] != "stray_forwarded", "the new MTU")
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 @pytest.mark.filterwarnings("ignore:the stack gets all packets")
 def test_run_returns_when_a_member_leaves_and_raises_when_the_node_has_stopped(hosts):
     with ThreadPoolExecutor(1) as thread, both(hosts) as (one, two):
@@ -88,6 +92,8 @@ def test_run_returns_when_a_member_leaves_and_raises_when_the_node_has_stopped(h
                 waiting.result(WAIT_TIMEOUT_S)
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 def test_sockets_get_the_icmp_errors_of_the_forwarders_services(hosts):
     quoted = IP(src=VIP, dst=CLIENT) / TCP(sport=8080, dport=51000)
     error = IP(src="192.0.2.9", dst=VIP) / ICMP(type=3, code=4, nexthopmtu=1300) / quoted

@@ -43,6 +43,8 @@ def host(flavour: Flavour) -> Iterator[HostUnderTest]:
             yield made
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 def test_bpf_program_matches_the_golden_packets_of_each_format(
     host: HostUnderTest, flavour: Flavour
 ) -> None:

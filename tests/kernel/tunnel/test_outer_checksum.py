@@ -103,6 +103,8 @@ def through_the_loop(link: Link, frame: bytes, verdict: str, count: int = 1) -> 
     return [receive_later(link) for _ in range(count)]
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 @pytest.mark.parametrize("transport", [tcp, udp])
 def test_checksum_is_good_only_for_an_intact_packet(
     program: HostUnderTest, link: Link, validator: Validator, family: int, transport: Any

@@ -90,6 +90,8 @@ def tap() -> Iterator[MergingDevice]:
         yield made
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 @pytest.mark.parametrize("flavour", FORMATS, ids=name_of)
 def test_merged_stray_is_segmented_in_each_tunnel_format(flavour: Flavour) -> None:
     """The host has no loops. The tags of the client's frame give way to that of the owner."""
@@ -142,6 +144,8 @@ def cut_for_scant_path(
     return bytes(ethernet(*tags) / headers / Raw(data)), sent
 
 
+@pytest.mark.slow
+@pytest.mark.linux61
 @pytest.mark.parametrize("flavour", FORMATS, ids=name_of)
 def test_merged_segments_above_the_path_mtu_are_cut_anew(flavour: Flavour) -> None:
     with merging_device(flavoured_world(flavour)) as tap:

@@ -39,6 +39,7 @@ def test_later_kernel(): assert False
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("strict", "status"), [("", 0), ("1", 1)])
 def test_run_ends_with_one_line_for_each_missing_thing(tmp_path, strict, status):
     (tmp_path / "conftest.py").write_text(CONFTEST)
