@@ -101,6 +101,8 @@ NEEDS = $(RUN) -m tools.needs
 WORKERS := $(shell expr $$(nproc) \* 2)
 PYTEST := -m pytest -n $(WORKERS) --maxprocesses 4 --no-loadscope-reorder
 REGRESSION = $(SUDO) env EXAMPLES=$(EXAMPLES) $(PLAIN_RUN) $(PYTEST) --durations=10
+# A guest needs a whole CPU. Beside the other tests, it takes six times as long, and times out.
+GUESTS = $(REGRESSION) -n $$(nproc) tests/vm
 
 FOR_SERVERS := $(MAKE) --no-print-directory DIST=build/servers/packages
 FIRST_DAY = $(RUN) -m tests.servers --first-day bookworm
@@ -126,7 +128,8 @@ test-slow: test-setup
 	@$(MAKE) --no-print-directory -j 3 ZEROCOPY=$(ZEROCOPY) \
 		$$($(CAN_BOOT_SERVERS) && echo first-day-package first-day-disk) released \
 		$$($(NEEDS) debian 2> /dev/null && echo guest udp-servers)
-	@$(REGRESSION) -m "slow and not full" tests
+	@$(REGRESSION) -m "slow and not full" --ignore=tests/vm tests
+	@$(GUESTS) -m "slow and not full"
 	@if $(CAN_BOOT_SERVERS); then $(FIRST_DAY); else \
 		echo "The emulated servers did not run, for the same reason."; fi
 
@@ -138,7 +141,8 @@ test-full: test-setup lint guest
 full-variants: test-setup released image
 	@$(REQUIRE) podman runc chromium $(DEBIAN_BENCH) \
 		gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static
-	@$(RUN) $(PYTEST) --durations=50 --ignore=tests/cluster tests
+	@$(RUN) $(PYTEST) --durations=50 --ignore=tests/cluster --ignore=tests/vm tests
+	@$(RUN) -m pytest tests/vm
 	@$(SUDO) bash tests/demo_matrix.sh
 
 # The next three targets divide the tests of `test` and `test-slow` by folder.
@@ -146,7 +150,8 @@ test-unit: test-setup
 	@$(REGRESSION) -m "not full" tests/unit
 
 test-kernel: test-setup released
-	@$(REGRESSION) -m "not full" --ignore=tests/unit tests
+	@$(REGRESSION) -m "not full" --ignore=tests/unit --ignore=tests/vm tests
+	@$(GUESTS) -m "not full"
 
 test-first-day: first-day-package first-day-disk
 	@$(FIRST_DAY)
