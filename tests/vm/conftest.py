@@ -77,9 +77,12 @@ def _is_selected(item: pytest.Item, choice: str) -> bool:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Keeps every test that boots a guest out of `make test`."""
+    """Keeps every test that boots a guest out of `make test`, and leaves timeouts to `GuestRun`."""
     if item.path.parent != HERE:
         item.add_marker("slow")
+    if not IN_GUEST and _guest_of(item):
+        # A timeout in `pytest_runtest_protocol` would end the whole run with an internal error.
+        item.add_marker(pytest.mark.timeout(0), append=False)
 
 
 @pytest.hookimpl(trylast=True)

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
 
@@ -17,12 +16,9 @@ from tools.paths import ROOT
 
 PORT: Final = "/dev/ttyS1"
 # The timeout of one test in the guest. It is long enough for a busy machine.
-TEST_S: Final = 600
-LIMIT_S: Final = 7200.0  # The maximum lifetime of a guest, which shares its machine with others.
-# The number of attempts to boot a guest. A boot is retried, because QEMU 10.0 may abort with
-# "iotlb_to_section: Assertion" while the guest's second CPU starts:
-# https://gitlab.com/qemu-project/qemu/-/issues/1921
-BOOTS_MAX: Final = 2
+TEST_S: Final = 900
+# A guest that sends no message for this long has hung, because it would have reported a timeout.
+SILENCE_S: Final = TEST_S + 60
 ARGUMENTS: Final = (
     "-m", "pytest", "-p", "no:cacheprovider", "-q", "--tb=short", "-o", f"timeout={TEST_S}",
 )  # fmt: skip
@@ -38,7 +34,6 @@ class GuestRun:
         # The older kernels run with this machine's libxdp, and the newest with the newest libxdp.
         self._libraries = str(xdp_tools.LIBRARIES) if kernel not in RELEASES else ""
         self._machine: Machine | None = None
-        self._messages: Iterator[dict[str, Any]] = iter(())
         self._reports: dict[str, list[dict[str, Any]]] = {nodeid: [] for nodeid in nodeids}
         self._finished: set[str] = set()
         self._broken = ""
@@ -53,7 +48,7 @@ class GuestRun:
         took = self._last_message_at - self._began
         return f"{self._versions or 'none'}{self._booted}; {took:.0f} s"
 
-    def _start(self) -> None:
+    def _start(self) -> Machine:
         parts = debian_packages.parts(self._kernel)
         self._versions = str(parts)
         job = {
@@ -66,26 +61,14 @@ class GuestRun:
                 "LD_LIBRARY_PATH": self._libraries,
             },
         }
-        for tries_left in reversed(range(BOOTS_MAX)):
-            self._machine = Machine(parts, image.build(parts), job, self._nics)
-            self._messages = self._machine.messages(LIMIT_S)
-            try:
-                self._on_message(next(self._messages))
-                break
-            except GuestError:
-                if not tries_left:
-                    raise
-                self._machine.close()
+        return Machine(parts, image.build(parts), job, self._nics, name=f"console-{self._kernel}")
 
     def reports(self, nodeid: str) -> list[dict[str, Any]]:
         """Returns all reports of a test, and a failure report if the guest could not finish it."""
         try:
-            if self._machine is None and not self._broken:
-                self._start()
             while nodeid not in self._finished and not self._broken:
-                self._on_message(next(self._messages))
-        except StopIteration:
-            self._broken = "the guest ended before it ran this test"
+                self._machine = self._machine or self._start()
+                self._on_message(self._machine.receive(SILENCE_S))
         except (CannotRunError, GuestError) as error:
             self._broken = str(error)
         found = self._reports[nodeid]
@@ -103,6 +86,8 @@ class GuestRun:
             self._finished.add(message["nodeid"])
         elif kind == "broken":
             raise GuestError(message["why"])
+        elif kind == "ended":
+            raise GuestError("the guest ended before it ran this test")
 
     def _failure(self, nodeid: str) -> dict[str, Any]:
         lines = "" if self._console_reported or not self._machine else self._machine.last_lines()
@@ -118,8 +103,9 @@ class GuestRun:
         """Lets the guest shut down if all its tests have finished, and then kills QEMU."""
         if self._machine is None:
             return
-        with suppress(GuestError, StopIteration):
+        with suppress(GuestError):
             if not self._broken and self._finished >= set(self._nodeids):
                 while True:
-                    self._on_message(next(self._messages))
+                    self._on_message(self._machine.receive(SILENCE_S))
+        self._broken = "the guest has been closed"
         self._machine.close()

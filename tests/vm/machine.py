@@ -17,6 +17,7 @@ import tempfile
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -45,6 +46,10 @@ MODELS: Final = ("igb", "vmxnet3", "e1000e")
 # Two NICs of each model. The second of each is for the hosts that tests add and remove.
 REAL_NICS: Final = (*MODELS, *MODELS)
 LAST_LINES: Final = 40
+# A boot takes 20 seconds. It is repeated once if QEMU ends, or has not booted after this time. QEMU
+# 10.0 may abort with "iotlb_to_section: Assertion" while the guest's second CPU starts:
+# https://gitlab.com/qemu-project/qemu/-/issues/1921
+FIRST_BOOT_S: Final = 300.0
 
 
 def hub_nics() -> list[str]:
@@ -119,13 +124,15 @@ class Machine:
     ) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="guest-", dir=CACHE))
         self.console = CACHE / f"{name}.log"
+        self._is_first_boot = True
         self._pending = b""
         self._lines: deque[bytes] = deque()
         self._devices = [*hardware, *(nics or hub_nics())]
         self._enter = ["nsenter", f"--net=/run/netns/{namespace}"] if namespace else []
         try:
             initrd = self._initrd(images, job)
-            self._process = self._start(parts, initrd, f"{COMMAND_LINE} {parameters}")
+            self._boot = partial(self._start, parts, initrd, f"{COMMAND_LINE} {parameters}")
+            self._process = self._boot()
         except BaseException:
             self.close()
             raise
@@ -179,7 +186,25 @@ class Machine:
             if message["kind"] == "ended":
                 return
 
+    def receive(self, limit_s: float) -> dict[str, Any]:
+        """Returns the guest's next message.
+
+        Raises:
+            GuestError: the guest died, or sent none in time.
+        """
+        return self._next(time.monotonic() + limit_s, limit_s)
+
     def _next(self, until: float, limit_s: float) -> dict[str, Any]:
+        if self._is_first_boot:
+            self._is_first_boot = False
+            try:
+                return self._read(time.monotonic() + FIRST_BOOT_S, FIRST_BOOT_S)
+            except GuestError:
+                self._kill()
+                self._process = self._boot()
+        return self._read(until, limit_s)
+
+    def _read(self, until: float, limit_s: float) -> dict[str, Any]:
         output: BinaryIO = self._process.stdout  # type: ignore[assignment]
         while not self._lines:
             left = until - time.monotonic()
@@ -207,7 +232,7 @@ class Machine:
             stdin.flush()
         except OSError:
             raise GuestError(f"the guest died: {self._reason()}") from None
-        return self._next(time.monotonic() + limit_s, limit_s)
+        return self.receive(limit_s)
 
     def _reason(self) -> str:
         self._process.wait()
@@ -224,12 +249,14 @@ class Machine:
         lines = self.console.read_text(errors="replace").splitlines()
         return "\n".join(lines[-LAST_LINES:])
 
+    def _kill(self) -> None:
+        self._process.kill()
+        self._process.communicate()
+
     def close(self) -> None:
         """Kills QEMU if it is still running, and removes the temporary files."""
-        process: subprocess.Popen[bytes] | None = getattr(self, "_process", None)
-        if process:
-            process.kill()
-            process.communicate()
+        if hasattr(self, "_process"):
+            self._kill()
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def __enter__(self) -> Machine:

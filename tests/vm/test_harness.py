@@ -3,18 +3,19 @@
 
 from __future__ import annotations
 
+import json
 import os
+import shlex
 import subprocess
 import sys
-from collections.abc import Iterator
-from typing import Any
+from contextlib import closing
 
 import pytest
 
 from tests.kernel.cases import full
 from tests.vm import guest_run, image
 from tests.vm.guest_run import GuestRun
-from tests.vm.machine import GuestError
+from tests.vm.machine import Machine
 from tools import debian_packages, needs, udp_programs
 from tools.needs import CannotRunError
 from tools.paths import ROOT
@@ -35,35 +36,70 @@ def test_unsupported_machine_fails_each_test_with_the_reason(
     run.close()
 
 
-@pytest.mark.parametrize(("deaths", "outcome"), [(1, "passed"), (2, "failed")])
-def test_guest_is_booted_again_once_if_its_emulator_aborts(
-    monkeypatch: pytest.MonkeyPatch, deaths: int, outcome: str
-) -> None:
-    boots = iter(range(deaths + 1))
+MESSAGES = [
+    {"kind": "booted", "kernel": "6.1", "seconds": 1},
+    {"kind": "report", "report": {"nodeid": "a", "outcome": "passed"}},
+    {"kind": "finished", "nodeid": "a"},
+    {"kind": "ended", "code": 0},
+]
 
-    class Emulator:
-        def __init__(self, *_: object) -> None:
-            self.dies = next(boots) < deaths
 
-        def messages(self, _limit_s: float) -> Iterator[dict[str, Any]]:
-            if self.dies:
-                raise GuestError("it died")
-            yield {"kind": "booted", "kernel": "6.1", "seconds": 1}
-            yield {"kind": "report", "report": {"nodeid": "a", "outcome": "passed"}}
-            yield {"kind": "finished", "nodeid": "a"}
+def sends(messages):
+    return f"printf '%s\\n' {shlex.join(map(json.dumps, messages))}"
 
-        def last_lines(self) -> str:
-            return ""
 
-        def close(self) -> None:
-            """Does nothing, because the fake starts no process."""
+WORKS, ABORTS, HANGS = sends(MESSAGES), "echo Assertion >&2", "exec sleep 600"
 
-    monkeypatch.setattr(guest_run, "Machine", Emulator)
+
+@pytest.fixture
+def emulate(monkeypatch, tmp_path):
+    """Returns a function that replaces QEMU with a shell script for each boot."""
+
+    def emulate(*scripts):
+        boots = iter(scripts)
+
+        def start(self, *_):
+            self.console.write_text("the last line")
+            pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+            return subprocess.Popen(["sh", "-c", next(boots)], **pipes)
+
+        monkeypatch.setattr(Machine, "_start", start)
+
+    monkeypatch.setattr("tests.vm.machine.CACHE", tmp_path)
     monkeypatch.setattr(debian_packages, "parts", lambda _kernel: "parts")
     monkeypatch.setattr(image, "build", lambda _parts: [])
-    run = GuestRun(["a"])
-    assert [report["outcome"] for report in run.reports("a")] == [outcome]
-    run.close()
+    return emulate
+
+
+def only_report():
+    with closing(GuestRun(["a"])) as run:
+        [report] = run.reports("a")
+    return report
+
+
+@pytest.mark.parametrize(("aborts", "outcome"), [(1, "passed"), (2, "failed")])
+def test_guest_is_booted_again_once_if_its_emulator_aborts(emulate, aborts, outcome):
+    emulate(*[ABORTS] * aborts, WORKS)
+    assert only_report()["outcome"] == outcome
+
+
+def test_guest_is_booted_again_if_its_boot_hangs(emulate, monkeypatch):
+    monkeypatch.setattr("tests.vm.machine.FIRST_BOOT_S", 0.1)
+    emulate(HANGS, WORKS)
+    assert only_report()["outcome"] == "passed"
+
+
+def test_guest_that_hangs_after_its_boot_fails_the_test_with_its_console(emulate, monkeypatch):
+    monkeypatch.setattr(guest_run, "SILENCE_S", 0.1)
+    emulate(f"{sends(MESSAGES[:1])}; {HANGS}")
+    report = only_report()
+    assert report["longrepr"].startswith("the guest took more than")
+    assert report["sections"] == [["the guest's console", "the last line"]]
+
+
+def test_guest_that_ends_early_fails_the_test(emulate):
+    emulate(sends([MESSAGES[0], MESSAGES[-1]]))
+    assert only_report()["longrepr"] == "the guest ended before it ran this test"
 
 
 @pytest.mark.parametrize(

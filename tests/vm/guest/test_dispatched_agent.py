@@ -21,9 +21,6 @@ from tests.vm.guest.filter_program import FILTER, names, xdp_filter
 DEVICE = agent_host.DEVICE
 BOTH = f"{FILTER}, xg_entry"
 PATIENCE_S = 150.0  # Python starts slowly in the guest.
-TEST_S = 600
-
-pytestmark = pytest.mark.timeout(TEST_S)
 
 
 @pytest.fixture

@@ -24,9 +24,6 @@ PORT = "port1"
 JUMBO = 3000  # All of the drivers accept this MTU with an XDP program.
 CLIENTS_MTU = 2900  # This leaves space for the outer headers.
 HEADERS = 52  # The bytes of the IPv4 header and of a TCP header with timestamps.
-TEST_S = 900  # Python starts slowly in the guest.
-
-pytestmark = pytest.mark.timeout(TEST_S)
 
 
 def connect(model: str, mtu: int, host: AgentHost, router: Namespace) -> str:
