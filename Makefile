@@ -122,13 +122,15 @@ test-setup: quick-setup
 test: quick-setup lint
 	@$(REGRESSION) -m "not slow and not full" tests
 
+# The folders whose slow tests run. The guests and the package are tested in any case.
+SLOW := tests
 # The builds and downloads run in parallel, because each uses one processor at most.
-## Run the rest of CI: long tests, upgrades, HTTP/3 servers, guests and the package (30 minutes).
+## Run the rest of CI: long tests, upgrades, HTTP/3 servers, guests and the package (an hour).
 test-slow: test-setup
 	@$(MAKE) --no-print-directory -j 3 ZEROCOPY=$(ZEROCOPY) \
 		$$($(CAN_BOOT_SERVERS) && echo first-day-package first-day-disk) released \
 		$$($(NEEDS) debian 2> /dev/null && echo guest udp-servers)
-	@$(REGRESSION) -m "slow and not full" --ignore=tests/vm tests
+	@$(REGRESSION) -m "slow and not full" --ignore=tests/vm $(SLOW)
 	@$(GUESTS) -m "slow and not full"
 	@if $(CAN_BOOT_SERVERS); then $(FIRST_DAY); else \
 		echo "The emulated servers did not run, for the same reason."; fi

@@ -11,7 +11,7 @@ permissions:
 env:
   STRICT: "1"
 
-# These two jobs run what `.ci/run` runs.
+# These two jobs run what `.ci/run` runs on a fast machine.
 jobs:
   # This is a newcomer's machine: Ubuntu, sudo, and a clone without history.
   test:
