@@ -72,3 +72,9 @@ def test_files_name_no_path_outside_the_project() -> None:
         if not (path.parent / name).resolve().is_relative_to(ROOT)
     ]
     assert not outside
+
+
+def test_frames_for_scapy_have_a_destination() -> None:
+    """Without one, scapy sends ARP or NDP requests on the machine's own network."""
+    unaddressed = re.compile(r"\bEther\((?:(?:src|type)=(?!.*\bdst=).*)?\) */")
+    assert not [name_of(path) for path in SOURCES if unaddressed.search(path.read_text())]

@@ -37,7 +37,8 @@ FIRST_STEPS: Final = """
 $program config example > /tmp/pop.toml
 $program keygen --add /tmp/gossip.key
 .venv/bin/python -c 'from scapy.all import *
-wrpcap("/tmp/in.pcap", Ether()/IP(dst="198.51.100.1")/TCP(dport=443, flags="A"))'
+ethernet = Ether(dst="02:00:00:00:00:01")
+wrpcap("/tmp/in.pcap", ethernet/IP(dst="198.51.100.1")/TCP(dport=443, flags="A"))'
 $program replay --config /tmp/pop.toml /tmp/in.pcap /tmp/out.pcap
 ip link set lo up
 """

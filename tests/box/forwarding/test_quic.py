@@ -159,7 +159,7 @@ def test_explain_gives_the_same_result_for_a_dumped_state_and_live_tables(
     (layout,) = Config.load(config).quic
     datagram = b"\x41" + layout.encode(2, bytes(layout.nonce_length)) + bytes(40)
     packet = IP(src="203.0.113.77", dst=VIPS[4]) / UDP(sport=50000, dport=PORT) / datagram
-    frame = bytes(Ether() / packet).hex()
+    frame = bytes(Ether(dst=names.host_address(1).mac) / packet).hex()
 
     def run(*words: str) -> str:
         return box.run_in(box.host_namespace(1), python_command("pyxdp_gossip", *words))

@@ -96,9 +96,8 @@ def explained(pop: Pop, client: str) -> dict[str, Any]:
     """Returns the result of `explain` on host 2 for a short-header packet of the client."""
     address, _, port = client.partition(":")
     ends = IP(src=address, dst=names.VIP4) / UDP(sport=int(port), dport=servers.PORT)
-    found: dict[str, Any] = json.loads(
-        pop.box.output(2, "explain", "--json", bytes(Ether() / ends / SHORT_HEADER).hex())
-    )
+    frame = bytes(Ether(dst=names.host_address(2).mac) / ends / SHORT_HEADER)
+    found: dict[str, Any] = json.loads(pop.box.output(2, "explain", "--json", frame.hex()))
     return found
 
 

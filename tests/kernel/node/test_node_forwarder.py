@@ -21,7 +21,8 @@ from tests.waiting import wait_for
 hosts = nodes.hosts
 
 VIP, CLIENT, OWN_SERVICE = "198.51.100.1", "203.0.113.9", "198.51.100.1:8080"
-SEGMENT = bytes(Ether() / IP(src=CLIENT, dst=VIP) / TCP(sport=51000, dport=8080, flags="A"))
+ETHERNET = Ether(src="02:00:00:00:00:02", dst="02:00:00:00:00:01")
+SEGMENT = bytes(ETHERNET / IP(src=CLIENT, dst=VIP) / TCP(sport=51000, dport=8080, flags="A"))
 DATAGRAM = bytes.fromhex(
     "020000000003 0200000000fe 0800 4500 001d 0000 4000 4011 0000 cb007109 c6336401"
     "c738 01bb 0009 0000 00"
