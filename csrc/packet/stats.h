@@ -8,8 +8,8 @@
  * XG_SIDE_COUNTERS count other events.
  *
  * The middle column is the only place that defines the XDP action for a verdict. Python reads this
- * file to name the counters, so keep one entry per line. `no_checksum` only holds its place in the
- * pinned map, so remove it when the layout next changes.
+ * file to name the counters, so keep one entry per line. `no_checksum` is never counted, but stored
+ * counters and pickles have its name, so it must stay.
  */
 #ifndef XG_STATS_H
 #define XG_STATS_H
@@ -58,7 +58,7 @@
 	X(too_big_answered, TX, "A packet over the tunnel's MTU. Its sender got an ICMP error.") \
 	X(too_big, DROP, "A packet over the tunnel's MTU. No ICMP error could be sent.") \
 	X(merged_lost, DROP, "A merged packet that could not be segmented for the tunnel.") \
-	X(no_checksum, DROP, "A packet without a checksum. Only version 0.7.0 drops those.") \
+	X(no_checksum, DROP, "A packet without a checksum. This counter is always 0.") \
 	X(no_headroom, DROP, "A packet for which the driver left no room for tunnel headers.") \
 	X(overtaken, DROP, "A frame whose table entry changed while it was queued for AF_XDP.") \
 	X(loop_stale, DROP, "A frame that was queued for seconds while the agent was stalled.") \

@@ -131,7 +131,7 @@ class CounterAttributes:
     merged_lost: Final[int]
     """A merged packet that could not be segmented for the tunnel. The frame is dropped."""
     no_checksum: Final[int]
-    """A packet without a checksum. Only version 0.7.0 drops those. The frame is dropped."""
+    """A packet without a checksum. This counter is always 0. The frame is dropped."""
     no_headroom: Final[int]
     """A packet for which the driver left no room for tunnel headers. The frame is dropped."""
     overtaken: Final[int]

@@ -17,7 +17,7 @@ Step = Callable[[Pop, Path], None]
 INSTALLATION: Final[tuple[Step, ...]] = (steps.control, steps.readme)
 FIRST_DAY: Final = (*INSTALLATION, steps.removal)
 OPERATION: Final = (*INSTALLATION, steps.restart, steps.upgrade, steps.reboot)
-MODULES: Final = (steps.privileges, steps.released_unit, steps.late_module, steps.no_modules)
+MODULES: Final = (steps.privileges, steps.reduced_unit, steps.late_module, steps.no_modules)
 MAINTENANCE: Final = (steps.typo, steps.released_upgrade)
 ALL_STEPS: Final = (
     *OPERATION, *MODULES, steps.removal, steps.container, steps.proxy_restart, *MAINTENANCE,

@@ -113,13 +113,6 @@ static __always_inline struct hand_off_record *sent_record(__u64 hash, __u32 lif
 											   NULL;
 }
 
-static __always_inline int was_sent_to(__u64 hash, __u32 attempt, __u16 host)
-{
-	struct hand_off_record *record = sent_record(hash, RECORD_LIFETIME_MS);
-
-	return record && record->attempt == attempt && record->host == host;
-}
-
 /* Returns whether this host has recently taken the connection from another one. */
 static __always_inline int was_taken(__u64 hash)
 {

@@ -114,8 +114,8 @@ def _best_first(config: Config, names: list[str]) -> list[str]:
     """Sorts possible uplinks. Those of equal rank keep their order.
 
     The previous agent's uplinks come first, because its programs still forward there, and the
-    other hosts know this host by that address. Before 0.7.0 the names decided, not the weights. So
-    a host whose id file shows the first uplink by name stays there, with its peers, after a reboot.
+    other hosts know this host by that address. A stored id file may show the first uplink by name,
+    whatever the routes' weights. Such a host stays there, with its peers, after a reboot.
     An address that the members list outranks both. Before that, Ethernet outranks a tunnel, then
     an interface with an address outranks one without, and then one with a carrier.
     """

@@ -33,7 +33,8 @@ PROGRAM: Final = "xg_redirect"
 ARRAY: Final = "dispatched"
 # An array's pin has this prefix, followed by the interface index.
 PIN: Final = "entry"
-PIN_OF_SEVERAL: Final = "uplink"  # Version 0.7.0 leaves this prefix on a host with several uplinks.
+# An adopted pin may have this prefix instead, which it keeps until the host reboots.
+PIN_OF_SEVERAL: Final = "uplink"
 # The keys of the array. The second element of a link's array is the entry itself. It shows which
 # link calls through the array, which the kernel would only report with CAP_SYS_ADMIN.
 CALLED: Final = bytes(4)
