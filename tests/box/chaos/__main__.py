@@ -3,8 +3,8 @@
 
 Run it as `python -m tests.box.chaos SEED...`. `schedule.py` draws the faults from the table in
 `faults.py`. During the run, `witness.py` logs the clients' incidents, and `answers.py` captures the
-hosts' SYN-ACKs and resets. `verdict.py` then decides which incidents the agents caused, and
-`hops.py` which differences between the plays are due to chance.
+hosts' SYN-ACKs and resets. `verdict.py` then decides which broken connections the agents
+caused, and `waits.py` which long waits, with the packets that `hops.py` has captured.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import click
 
 from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.interrupts import interruptible, terminate
-from tests.box.chaos import answers, hops, verdict, witness
+from tests.box.chaos import answers, hops, verdict, waits, witness
 from tests.box.chaos.schedule import AT_ONCE, HOSTS, Fault, History, draw, situation
 from tests.box.situations.runner.judge import harm
 from tests.box.situations.runner.measured import Play
@@ -71,8 +71,9 @@ def play_and_evaluate(seed: int, faults: list[Fault], hand_off: bool) -> tuple[l
     )
     without = play(control, has_agents=False)
     harmed = harm(hops.without_lucky_survivors(without, played, capture.packets), played)
-    baseline_stalls, stalls = map(hops.find_stalls, (baseline_capture.packets, capture.packets))
-    late = hops.late_groups(without, baseline_stalls, played, stalls)
+    before = waits.unexplained_waits(without, baseline_capture.packets, baseline_capture.outages)
+    after = waits.unexplained_waits(played, capture.packets, capture.outages)
+    late = waits.late_clients(without, before, after)
     lines, resets = verdict.report(seen[0], with_waits=bool(late))
     lines += [f"  {line}" for line in [*harmed, *late, *history.failures]]
     status = BROKEN if resets or harmed or history.failures else LATE if late else GOOD

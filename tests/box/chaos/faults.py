@@ -59,6 +59,7 @@ class Kind:
         is_pop_wide: Whether the fault affects the whole POP instead of one host.
         isolates_host: Whether the other hosts cannot reach the host during the fault.
         drops_clients: Whether the packets that the router sends to the host are lost.
+        drops_replies: Whether the packets that the hosts send to the clients are lost.
         ends_sessions: Whether the fault ends the host's sessions.
         withdrawn_s: The minimum and maximum delay until the router withdraws the host, or None if
             it never does. The host is announced again once the fault is over and its agent is
@@ -74,6 +75,7 @@ class Kind:
     is_pop_wide: bool = False
     isolates_host: bool = False
     drops_clients: bool = False
+    drops_replies: bool = False
     ends_sessions: bool = False
     withdrawn_s: tuple[float, float] | None = None
 
@@ -201,5 +203,6 @@ KINDS: Final = (
         lambda _: replies_lost,
         lambda _: replies_arrive,
         is_pop_wide=True,
+        drops_replies=True,
     ),
 )

@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Captures the next hop of each client's packets, to take chance out of the plays' comparison.
 
-* The router's hash decides whose packets go to a failed host, where no agent sees them. A change of
-  next hops resets many clients without agents, which then have other ports than with agents. So a
-  fault may stall eight clients of a group in one play, and seven in the other.
-* A connection with a zero window sends only window probes and their replies, many seconds apart. It
-  may send one to another host in one play, and none in the other.
+The router's hash decides whose packets go to a failed host, where no agent sees them. A change of
+next hops resets many clients without agents, which then have other ports than with agents. So a
+fault may stall a client in one play only; `waits.py` finds such stalls in this capture.
+
+A connection with a zero window sends only window probes and their replies, many seconds apart. It
+may send one to another host in one play, and none in the other. Its survival is therefore not
+compared if, with agents, it sent an unprompted packet to another host than its owner.
 """
 
 from __future__ import annotations
@@ -13,57 +15,63 @@ from __future__ import annotations
 import re
 import subprocess
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
 from pyxdp_gossip.popbox import names
+from tests.box.chaos.faults import Kind
 from tests.box.chaos.schedule import HOSTS, Fault, History
-from tests.box.situations.runner.judge import delays
-from tests.box.situations.runner.measured import LIMIT_S, Outcome, Play
+from tests.box.situations.runner.measured import Play
 from tests.box.situations.runner.situation import PAUSED, TO_SLOW_PROXY
 from tests.box.situations.runner.stage import Stage
 from tests.box.situations.traffic.clients import FIRST_PORT
 
 FILE: Final = "hops.pcap"
-# Resets are left out, because they answer the segments of a connection that has already ended.
-FILTER: Final = (
-    f"(host {names.VIP4} and tcp[13] & 4 == 0) or "
-    f"(host {names.VIP6} and ip6[6] == 6 and ip6[53] & 4 == 0)"
+FILTER: Final = f"tcp and (host {names.VIP4} or host {names.VIP6})"
+LINE: Final = re.compile(
+    r"^([\d.]+) (\S+) > (\S+), .*? \S+\.(\d+) > \S+\.(\d+): Flags \[(\S+)\]", re.MULTILINE
 )
-LINE: Final = re.compile(r"^([\d.]+) (\S+) > (\S+), .* \S+\.(\d+) > \S+\.(\d+): ", re.MULTILINE)
 ZERO_WINDOW: Final = (PAUSED.name, TO_SLOW_PROXY.name)
 
 
+class Outage(NamedTuple):
+    """A fault as it was played, with monotonic times."""
+
+    kind: Kind
+    host: int
+    began: float
+    ended: float
+
+
 class Packet(NamedTuple):
-    """A packet between a client's port and a host. It is lost if that host had failed."""
+    """A packet between a client's port and a host.
+
+    Attributes:
+        is_lost: Whether a fault dropped it, at the failed host or on the way back to the client.
+        flags: The TCP flags as tcpdump prints them, such as "S." for a SYN-ACK.
+    """
 
     at: float
     port: int
     host: int
     is_from_client: bool
     is_lost: bool = False
-
-
-class Stall(NamedTuple):
-    """The time from a port's first packet to a failed host until its next to a working one."""
-
-    port: int
-    began: float
-    ended: float
+    flags: str = "."
 
 
 class Capture:
     """Captures the clients' packets of one play. `start` and `read` are actions.
 
     Attributes:
-        packets: The result, with monotonic times.
+        packets, outages: The result, with monotonic times.
     """
 
     def __init__(self, faults: Sequence[Fault], history: History) -> None:
         self._faults = faults
         self._history = history
         self.packets: list[Packet] = []
+        self.outages: list[Outage] = []
 
     def start(self, stage: Stage) -> None:
         output = ["-Z", "root", "-U", "-s", "100", "-w", str(stage.box.folder / FILE)]
@@ -74,40 +82,33 @@ class Capture:
 
     def read(self, stage: Stage) -> None:
         # The capture still runs, so its last record may be incomplete, which tcpdump reports.
-        argv = ["tcpdump", "-Z", "root", "-enq", "-tt", "-r", str(stage.box.folder / FILE)]
+        argv = ["tcpdump", "-Z", "root", "-en", "-tt", "-r", str(stage.box.folder / FILE)]
         text = subprocess.run(argv, capture_output=True, text=True).stdout
         offset = time.time() - time.monotonic()
-        packets = parse(text, self._faults, self._history)
-        self.packets = [packet._replace(at=packet.at - offset) for packet in packets]
+        begun, ended = self._history.begun, self._history.ended
+        self.outages = [
+            Outage(fault.kind, fault.host, begun[number] - offset, ended[number] - offset)
+            for fault in self._faults
+            if (number := fault.number) in ended
+        ]
+        self.packets = list(parse(text, self.outages, offset))
 
 
-def parse(text: str, faults: Iterable[Fault], history: History) -> Iterator[Packet]:
-    """Yields the packets in the output of tcpdump."""
+def parse(text: str, outages: Sequence[Outage], offset: float = 0.0) -> Iterator[Packet]:
+    """Yields the packets in the output of tcpdump, whose clock is `offset` ahead.
+
+    A client's resets are left out, because they answer a connection that has already ended.
+    """
     hosts = {names.host_address(host).mac: host for host in range(1, HOSTS + 1)}
-    outages = [
-        (fault.host, history.begun[fault.number], history.ended[fault.number])
-        for fault in faults
-        if fault.kind.drops_clients and fault.number in history.ended
-    ]
-    for stamp, source, target, source_port, target_port in LINE.findall(text):
-        at = float(stamp)
-        if source == names.ROUTER_MAC and (host := hosts.get(target)):
-            is_lost = any(host == down and begun <= at <= ended for down, begun, ended in outages)
-            yield Packet(at, int(source_port), host, True, is_lost)
+    for stamp, source, target, source_port, target_port, flags in LINE.findall(text):
+        at = float(stamp) - offset
+        now = [outage for outage in outages if outage.began <= at <= outage.ended]
+        if source == names.ROUTER_MAC and (host := hosts.get(target)) and "R" not in flags:
+            is_lost = any(each.kind.drops_clients and each.host == host for each in now)
+            yield Packet(at, int(source_port), host, True, is_lost, flags)
         elif target == names.ROUTER_MAC and (host := hosts.get(source)):
-            yield Packet(at, int(target_port), host, False)
-
-
-def find_stalls(packets: Iterable[Packet]) -> list[Stall]:
-    """Returns the stalls that have ended."""
-    since: dict[int, float] = {}
-    stalls = []
-    for packet in packets:
-        if packet.is_lost:
-            since.setdefault(packet.port, packet.at)
-        elif packet.is_from_client and packet.port in since:
-            stalls.append(Stall(packet.port, since.pop(packet.port), packet.at))
-    return stalls
+            is_lost = any(each.kind.drops_replies for each in now)
+            yield Packet(at, int(target_port), host, False, is_lost, flags)
 
 
 def without_lucky_survivors(without: Play, played: Play, packets: Sequence[Packet]) -> Play:
@@ -124,42 +125,8 @@ def without_lucky_survivors(without: Play, played: Play, packets: Sequence[Packe
                 packet.is_from_client
                 for packet in packets
                 if packet.port == FIRST_PORT + number and packet.host != after.owner
-                if not packet.is_lost and packet.at <= after.resets[0][1]
+                if not (packet.is_lost or "R" in packet.flags) and packet.at <= after.resets[0][1]
             )
             if next(foreign, False):
                 outcomes[number] = replace(outcomes[number], broken=1)
     return replace(without, outcomes=outcomes)
-
-
-def late_groups(
-    without: Play, without_stalls: Sequence[Stall], played: Play, stalls: Sequence[Stall]
-) -> list[str]:
-    """Describes the groups that are still late once the stalls are subtracted in both plays."""
-    still_late = delays(_subtract(without, without_stalls), _subtract(played, stalls))
-    return [text for group, text in delays(without, played).items() if group in still_late]
-
-
-def _subtract(play: Play, stalls: Sequence[Stall]) -> Play:
-    total = len(play.outcomes)
-    outcomes = [
-        _shorten(outcome, [each for each in stalls if (each.port - FIRST_PORT) % total == number])
-        for number, outcome in enumerate(play.outcomes)
-    ]
-    return replace(play, outcomes=outcomes)
-
-
-def _shorten(outcome: Outcome, stalls: Sequence[Stall]) -> Outcome:
-    """Subtracts a client's stalls from its waits, except from one in which it gave up."""
-
-    def rest(began: float, wait_s: float) -> float:
-        overlaps = (min(each.ended, began + wait_s) - max(each.began, began) for each in stalls)
-        return wait_s if wait_s >= LIMIT_S else wait_s - sum(max(0.0, each) for each in overlaps)
-
-    waits = [
-        (port, began, rest(began, notified_s), rest(began, served_s))
-        for port, began, notified_s, served_s in outcome.long_waits
-    ]
-    if waits == [tuple(wait) for wait in outcome.long_waits]:
-        return outcome
-    notified_s, served_s = max(wait[2] for wait in waits), max(wait[3] for wait in waits)
-    return replace(outcome, notified_s=notified_s, served_s=served_s, long_waits=[])

@@ -46,9 +46,8 @@ NEVER = (LIMIT_S, LIMIT_S)
         pytest.param(
             [QUICK] * 3, [QUICK, NEVER, QUICK], True, id="one neither served nor notified"
         ),
-        pytest.param(
-            [NEVER, QUICK, QUICK], [QUICK, QUICK, NEVER], False, id="another client waits"
-        ),
+        pytest.param([(9, 9), QUICK], [QUICK, (9, 9)], False, id="another client waits"),
+        pytest.param([NEVER, QUICK], [QUICK, NEVER], True, id="another client hangs"),
         pytest.param([NEVER, QUICK, QUICK], [NEVER, NEVER, QUICK], True, id="more clients wait"),
         pytest.param([NEVER] * 3, [NEVER] * 3, False, id="nothing could help"),
     ],
@@ -75,6 +74,21 @@ def test_late_client_that_sent_nothing_is_named_and_still_red() -> None:
     assert "retransmit" not in delays(play_of(QUICK), played)["web"]
     played.outcomes[0].was_silent = True
     assert delays(play_of(QUICK), played)["web"].endswith("(1 had nothing to retransmit)")
+
+
+@pytest.mark.parametrize("was_silent", [False, True])
+@pytest.mark.parametrize("gone", [{}, {1: 40.0}])
+def test_another_clients_hang_excuses_only_a_silent_client_after_a_failure(was_silent, gone):
+    played = play_of(QUICK, NEVER, gone=gone)
+    played.outcomes[1].was_silent = was_silent
+    assert bool(delays(play_of(NEVER, QUICK), played)) != (was_silent and bool(gone))
+
+
+@pytest.mark.parametrize("gone", [{}, {1: 40.0}])
+def test_connection_may_be_closed_only_by_a_proxy_that_was_stopped(gone):
+    closed = Outcome("downloads", owner=1, broken=1, was_closed=True)
+    plays = (Play([outcome], gone, 0, 1) for outcome in (Outcome("downloads", owner=1), closed))
+    assert bool(harm(*plays)) != bool(gone)
 
 
 def test_resets_without_agents_count_for_nothing() -> None:

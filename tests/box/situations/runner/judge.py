@@ -47,7 +47,8 @@ def delays(without: Play, played: Play) -> dict[str, str]:
     """Returns a message for each group in which a client waited too long with agents.
 
     The waits of a group are sorted in both plays, and compared rank by rank. It therefore does not
-    matter which client happened to send at the worst moment.
+    matter which client happened to send at the worst moment. But another client's wait excuses no
+    hang, unless a host has failed and the hanging client had nothing to send.
 
     A client on a lossy path is left out if it waited in silence in either play. Chance decides
     whether it loses a dying host's last segment, or the one reset that it is sent.
@@ -60,29 +61,40 @@ def delays(without: Play, played: Play) -> dict[str, str]:
         after = [outcome for _, outcome in pairs if outcome.group == group]
         clients = f"clients ({group}) were"
         late = _describe_delay(f"{clients} notified", _notified(before), _notified(after))
-        if late := late or _describe_delay(f"{clients} served", _served(before), _served(after)):
+        late = late or _describe_delay(f"{clients} served", _served(before), _served(after))
+        hung = sum(
+            old.served_s < LIMIT_S <= new.served_s and not (new.was_silent and played.gone)
+            for old, new in zip(before, after, strict=True)
+        )
+        if hung and not late:
+            late = f"{hung:,} of {len(after):,} clients ({group}) hung only with agents"
+        if late:
             silent = sum(outcome.was_silent for outcome in after)
             found[group] = late + (f" ({silent} had nothing to retransmit)" if silent else "")
     return found
 
 
-def _without_path_losses(outcome: Outcome, play: Play) -> Outcome:
-    """Shortens each wait that the retransmission of a segment lost on the client's path has ended.
+def path_loss_s(play: Play, port: int, began: float, wait_s: float) -> float:
+    """Returns the time that a wait owes to a loss on the client's path, whose repair has ended it.
 
     After an outage, such a loss doubles a timeout of several seconds, also without agents. Only the
-    time between that loss and the retransmission is subtracted.
+    time between that loss and the retransmission counts.
     """
+    silences = (
+        repeated_at - max(lost_at, began)
+        for lossy_port, lost_at, repeated_at in play.path_losses
+        if lossy_port == port and max(began, began + wait_s - REPLY_S) <= repeated_at
+        if repeated_at <= began + wait_s
+    )
+    return 0.0 if wait_s >= LIMIT_S else max(silences, default=0.0)
+
+
+def _without_path_losses(outcome: Outcome, play: Play) -> Outcome:
     if not (outcome.is_lossy and outcome.long_waits):
         return outcome
 
     def shortened(port: int, began: float, wait_s: float) -> float:
-        silences = (
-            repeated_at - max(lost_at, began)
-            for lossy_port, lost_at, repeated_at in play.path_losses
-            if lossy_port == port and max(began, began + wait_s - REPLY_S) <= repeated_at
-            if repeated_at <= began + wait_s
-        )
-        return wait_s if wait_s >= LIMIT_S else wait_s - max(silences, default=0.0)
+        return wait_s - path_loss_s(play, port, began, wait_s)
 
     waits = outcome.long_waits
     return replace(
@@ -98,9 +110,12 @@ def broken_only_with_agents(without: Play, played: Play) -> Iterator[str]:
     A client on the slow link sends at unpredictable times, so it may or may not send during its
     host's outage. Such a connection is compared only if its host is not excused, which means that
     the host neither lost its sessions nor became unreachable (`Play.gone`).
+
+    The same holds for a connection that its proxy has closed. A proxy that stops finishes its
+    downloads first, and one of them may end just before one play does, and just after the other.
     """
     for before, after in _pairs(without, played):
-        if after.has_slow_link and after.owner in played.gone:
+        if (after.has_slow_link or after.was_closed) and after.owner in played.gone:
             continue
         if before.has_survived and (after.broken or after.served_s >= LIMIT_S):
             yield after.group

@@ -39,6 +39,7 @@ class Outcome:
         is_lossy: Whether the client's path loses packets at random.
         was_silent: Whether the client gave up on a request that its host had acknowledged, so
             that it sent nothing while it waited.
+        was_closed: Whether the first connection ended with a FIN, which only its proxy sends.
         segment_bytes: The payload of the client's full segments, or 0 if it was not measured.
         long_waits: The client's port, the monotonic start, `notified_s` and `served_s` of each wait
             over `LONG_WAIT_S`.
@@ -57,6 +58,7 @@ class Outcome:
     has_slow_link: bool = False
     is_lossy: bool = False
     was_silent: bool = False
+    was_closed: bool = False
     segment_bytes: int = 0
     long_waits: list[tuple[int, float, float, float]] = field(default_factory=list)
 

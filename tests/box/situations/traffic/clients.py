@@ -123,6 +123,7 @@ class Client(threading.Thread):
 
     def _on_error(self, error: OSError) -> None:
         self._clock.notified()
+        self.outcome.was_closed |= self.outcome.has_survived and isinstance(error, EndedError)
         self.outcome.broken += 1
         if isinstance(error, ConnectionResetError):
             self._on_reset()
