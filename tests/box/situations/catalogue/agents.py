@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from signal import SIGHUP, SIGSTOP
+from signal import SIGHUP, SIGSTOP, SIGTERM
 from typing import Final
 
 from pyxdp_gossip.popbox.agents import LEAVE
@@ -61,6 +61,22 @@ SITUATIONS: Final = (
         "agent out of memory",
         "The agent of a host needs memory and gets none; then all packets arrive at this host.",
         (Event(1, agent_out_of_memory(4)), ONE_LEFT),
+    ),
+    Situation(
+        "agent stopped by SIGTERM",
+        "The agent of a host stops, and its programs stay; the next hops change, and the host "
+        "stays in them.",
+        (Event(1, agents_ended(SIGTERM, 4)), REORDERED),
+    ),
+    Situation(
+        "agent stopped by SIGTERM while its sessions live on strays",
+        "A host is taken out of the next hops; a second later its agent stops for good.",
+        (Event(1, next_hops(1, 2, 3)), Event(2, agents_ended(SIGTERM, 4))),
+    ),
+    Situation(
+        "all agents stopped by SIGTERM",
+        "All agents stop, and their programs stay; then the next hops change.",
+        (Event(1, agents_ended(SIGTERM, 1, 2, 3, 4)), Event(6, next_hops(1, 2, 3))),
     ),
     Situation(
         "agent stopped by Ctrl-C",

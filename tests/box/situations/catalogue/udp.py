@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from signal import SIGKILL
+from signal import SIGKILL, SIGTERM
 from typing import Any, Final
 
 from pyxdp_gossip.popbox.agents import LEAVE
@@ -97,6 +97,12 @@ SITUATIONS: Final = (
         "agents removed and started again",
         "All agents end by Ctrl-C, which removes their maps, and start again.",
         Event(0, agents_ended(LEAVE, *HOSTS)),
+        Event(0, agents_ready(*HOSTS)),
+    ),
+    of_udp(
+        "agents stopped and started again",
+        "All agents end by SIGTERM, which keeps their maps, and start again.",
+        Event(0, agents_ended(SIGTERM, *HOSTS)),
         Event(0, agents_ready(*HOSTS)),
     ),
     of_udp(

@@ -57,8 +57,8 @@ def agents_signalled(number: Signals, *hosts: int) -> Action:
 def agents_ended(number: Signals, *hosts: int) -> Action:
     """Stops the hosts' agents with a signal.
 
-    After LEAVE they leave the POP, and no stray can be forwarded to their hosts. After SIGHUP
-    they exit for an upgrade.
+    After LEAVE they leave the POP, and no stray can be forwarded to their hosts. After SIGTERM,
+    and after SIGHUP for an upgrade, their programs keep forwarding.
     """
 
     @causes(*NO_AGENT)
