@@ -26,8 +26,8 @@ import click
 from bench.harness import machine
 from pyxdp_gossip.popbox.interrupts import interruptible
 from tests.box.situations.catalogue.index import GROUPS, NOT_PLAYED, SITUATIONS
-from tests.box.situations.runner.page import COMBINATIONS, PAGE, lines_of, page, red_of
-from tests.box.situations.runner.plays import PlayError, run
+from tests.box.situations.runner.page import COMBINATIONS, PAGE, Table, page
+from tests.box.situations.runner.plays import PlayError, longest_first, run
 from tests.box.situations.runner.row import Row
 from tests.box.situations.runner.situation import Situation
 from tools import environment
@@ -84,15 +84,12 @@ class Results:
         }
         path.write_text(json.dumps(everything, indent=2) + "\n")
 
-    def write_page(self, earlier: Mapping[str, str]) -> None:
-        """Writes the page. It names each situation that has no row from this or an earlier run."""
-        missing = {
-            name: NOT_YET for name in SITUATIONS if name not in earlier and name not in self.rows
-        }
-        failures = missing | self.failures
-        old = PAGE.read_text() if PAGE.exists() else ""
-        text = page(self.rows, GROUPS, failures, NOT_PLAYED, self.described, earlier, red_of(old))
-        PAGE.write_text(text + "".join(old.partition(COMBINATIONS)[1:]))
+
+def write_page(table: Table, described: Mapping[str, Any]) -> None:
+    """Writes the page, and keeps its section on the combinations."""
+    old = PAGE.read_text() if PAGE.exists() else ""
+    text = page(table, GROUPS, NOT_PLAYED, described)
+    PAGE.write_text(text + "".join(old.partition(COMBINATIONS)[1:]))
 
 
 @click.command()
@@ -100,8 +97,8 @@ class Results:
 @click.option("--list", "is_list", is_flag=True, help="Show all situations, and play none.")
 @click.option("--jobs", default=2, show_default=True, help="Situations to play in parallel.")
 @click.option("--json", "json_file", type=click.Path(dir_okay=False, path_type=Path))
-@click.option("--update", is_flag=True, help="Update the page's rows for --only.")
-@click.option("--resume", is_flag=True, help="Play and update the page's missing and red rows.")
+@click.option("--update", is_flag=True, help="Add the results of --only to the page.")
+@click.option("--resume", is_flag=True, help="Play the situations that the page lacks.")
 @click.option("--hand-off/--no-hand-off", default=True, help="Whether the agents have `hand_off`.")
 @interruptible()
 def main(
@@ -126,25 +123,26 @@ def main(
     if (update or resume) and not hand_off:
         raise click.UsageError("the page shows only plays with `hand_off`; remove --no-hand-off")
     writes_page = hand_off and (update or resume or len(chosen) == len(SITUATIONS))
-    earlier = lines_of(PAGE.read_text()) if update or resume else {}
+    table = Table.parse(PAGE.read_text()) if update or resume else Table()
     if resume:
-        done = earlier.keys() - red_of(PAGE.read_text()).keys()
-        chosen = [situation for situation in chosen if situation.name not in done]
+        chosen = [situation for situation in chosen if not table.has(situation.name)]
     if not hand_off:
         for situation in [situation for situation in chosen if situation.needs_hand_off]:
             click.echo(f"{situation.name}: left out, because it needs `hand_off`")
             chosen.remove(situation)
     results = Results({situation.name: NOT_YET for situation in chosen})
-    earlier = {name: line for name, line in earlier.items() if name not in results.failures}
     click.echo(LINE.format("", "without", "", "", "with", "", "", ""))
     click.echo(LINE.format("situation", *("broken", "served", "notified") * 2, ""))
-    with closing(run(chosen, jobs, "with" if hand_off else "no-hand-off")) as finished:
+    with closing(
+        run(longest_first(chosen), jobs, "with" if hand_off else "no-hand-off")
+    ) as finished:
         for name, result in finished:
             results.add(name, result)
             if json_file is not None:
                 results.write_json(json_file)
             if writes_page:
-                results.write_page(earlier)
+                table.add(SITUATIONS[name], result)
+                write_page(table, results.described)
     red, failed = sum(row.is_red for row in results.rows.values()), len(results.failures)
     click.echo(f"{len(results.rows)} situations played, {red} red, {failed} without a result")
     sys.exit(1 if red or failed else 0)

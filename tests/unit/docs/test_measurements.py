@@ -39,13 +39,14 @@ def test_broken_connections_are_those_of_the_situations() -> None:
         assert (without, with_agents) == (row[1], row[4])
 
 
-def test_each_red_row_is_shown() -> None:
-    def items(text: str) -> list[str]:
-        return re.findall(r"^\* .*", text, re.MULTILINE)
-
-    failing = section(PAGE, "The failing rows")
-    assert items(failing) == items(section(SITUATIONS, "Red"))
-    assert f"{SITUATIONS.count(': RED: ')} of the generated" in failing
+def test_red_rows_are_counted_as_on_their_page() -> None:
+    situations, combinations = (
+        re.search(pattern, SITUATIONS)
+        for pattern in (r"(\d+) situations, (\d+) red", r"(\d+) combinations, of which (\d+) were")
+    )
+    failing = " ".join(section(PAGE, "The failing rows").split())
+    assert f"{situations[2]} of the {situations[1]} situations" in failing
+    assert f"{combinations[2]} of the {combinations[1]} generated" in failing
 
 
 def test_readme_rounds_the_measured_costs() -> None:

@@ -12,13 +12,14 @@ from tests.box.situations import __main__ as runner
 from tests.box.situations.catalogue import guesses, new_clients, udp_servers
 from tests.box.situations.catalogue.index import GROUPS, NOT_PLAYED, SITUATIONS
 from tests.box.situations.runner.measured import LIMIT_S, Outcome, Play
-from tests.box.situations.runner.page import lines_of, page
+from tests.box.situations.runner.page import Table, page
+from tests.box.situations.runner.plays import PlayError, longest_first
 from tests.box.situations.runner.row import Column, Row
 from tests.box.situations.runner.situation import MIX
 from tests.box.situations.runner.stage import settings_of
 
 MACHINE = {"cpu": "a processor", "cores": 2, "memory_gib": 8.0, "kernel": "6.1", "source": "abc"}
-MACHINE["release"] = "0.7.0"
+MACHINE["release"] = "0.8.0"
 
 WITH_OWN_CLIENTS = guesses.SITUATIONS + new_clients.SITUATIONS + udp_servers.SITUATIONS
 
@@ -55,7 +56,7 @@ def test_shared_baseline_has_the_same_box_clients_and_duration() -> None:
 def test_interrupted_run_keeps_its_rows_and_resumes_with_the_others(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    busy = [name for name, situation in SITUATIONS.items() if situation.is_busy]
+    busy = [each.name for each in longest_first(SITUATIONS.values()) if each.is_busy]
     red, last, played = busy[0], busy[-1], []
 
     def play_with_faults(_module: str, name: str, how: str, *_: object) -> Play:
@@ -71,22 +72,26 @@ def test_interrupted_run_keeps_its_rows_and_resumes_with_the_others(
     monkeypatch.setattr("tests.box.situations.runner.plays.play", play_with_faults)
     assert CliRunner().invoke(runner.main, []).exit_code == 1
     text = runner.PAGE.read_text()
-    assert f"* {last}: not played yet" in text
-    missing = SITUATIONS.keys() - lines_of(text).keys()
-    assert {last} <= missing <= set(busy)
+    assert f"* *{last}*: not played yet" in text
+    missing = SITUATIONS.keys() - Table.parse(text).lines.keys()
+    assert {last} <= missing <= set(busy) - {red}
 
     monkeypatch.setattr("tests.box.situations.runner.plays.play", play_well)
-    (reason,) = (line for line in text.splitlines() if line.startswith(f"* {red}: "))
-    assert CliRunner().invoke(runner.main, ["--update", "--only", last]).exit_code == 0
-    updated = runner.PAGE.read_text()
-    assert reason in updated.splitlines()
-    assert " situations, 1 red." in updated
-    runner.PAGE.write_text(text)
-    played.clear()
-
     assert CliRunner().invoke(runner.main, ["--resume"]).exit_code == 0
-    assert {red, last} <= set(played) <= set(busy)
-    assert f"{len(SITUATIONS)} situations, 0 red." in runner.PAGE.read_text()
+    assert missing <= set(played) <= set(busy)
+    assert f"{len(SITUATIONS)} situations, 1 red." in runner.PAGE.read_text()
+
+    assert CliRunner().invoke(runner.main, ["--update", "--only", red]).exit_code == 0
+    first, updated = Table.parse(text), Table.parse(runner.PAGE.read_text())
+    assert updated.lines[red] == first.lines[red]
+    assert updated.red == {red: first.red[red] + ". Played again: good"}
+
+
+def page_of(results: dict[str, Row | PlayError], earlier: str = "") -> str:
+    table = Table.parse(earlier)
+    for name, result in results.items():
+        table.add(SITUATIONS[name], result)
+    return page(table, GROUPS, NOT_PLAYED, MACHINE)
 
 
 def test_page_has_each_row_and_the_reason_for_a_red_one() -> None:
@@ -95,7 +100,7 @@ def test_page_has_each_row_and_the_reason_for_a_red_one() -> None:
         good: Row.of(SITUATIONS[good], play_of(0.2, 0.1), play_of(0.3, 0.1)),
         red: Row.of(SITUATIONS[red], play_of(0.2, 0.1), play_of(LIMIT_S, 0.1)),
     }
-    text = page(rows, GROUPS, {failed: "no nginx"}, NOT_PLAYED, MACHINE)
+    text = page_of(rows | {failed: PlayError("no nginx")})
     assert "2 situations, 1 red." in text
     lines = text.splitlines()
     row_of = {name: next(line for line in lines if f"**{name}**:" in line) for name in rows}
@@ -103,12 +108,21 @@ def test_page_has_each_row_and_the_reason_for_a_red_one() -> None:
     assert row_of[red].endswith(
         "| 0 | 0.2 s | 0.2 s | 0 | 0.1 s, 1 never | 0.1 s, 1 never | **red** |"
     )
-    assert f"* {red}: {rows[red].reasons[0]}" in lines
-    assert f"* {failed}: no nginx" in lines
-    again = {red: Row.of(SITUATIONS[red], play_of(0.2, 0.1), play_of(0.3, 0.1))}
-    updated = page(again, GROUPS, {}, NOT_PLAYED, MACHINE, lines_of(text))
-    assert "2 situations, 0 red." in updated
-    assert row_of[good] in updated.splitlines()
+    assert f"* *{red}*: {rows[red].reasons[0]}" in lines
+    assert f"* *{failed}*: no nginx" in lines
+    assert page_of({}, text) == text
+
+
+def test_repetition_can_turn_a_row_red_but_hides_no_result() -> None:
+    good, red, failed = names = [name for name in SITUATIONS if name.startswith("UDP: ")][:3]
+    kept = Play([Outcome("web", owner=1)], {1: 0.0}, 0, 20.0)
+    lost = Play([Outcome("web", owner=1, broken=1)], {1: 0.0}, 0, 20.0)
+    passed, harmed = (Row.of(SITUATIONS[good], kept, each) for each in (kept, lost))
+    text = page_of({good: passed, red: harmed, failed: PlayError("the agent has crashed")})
+    text = page_of(dict.fromkeys(names, passed), text)
+    assert "2 situations, 1 red. Connections that only agents broke: 1." in text
+    assert f"* *{failed}*: the agent has crashed. Played again: good\n" in text
+    assert "2 red. Connections that only agents broke: 2." in page_of({good: harmed}, text)
 
 
 @pytest.mark.parametrize(
@@ -127,7 +141,7 @@ def test_page_has_each_row_and_the_reason_for_a_red_one() -> None:
 )
 def test_row_names_the_settings_that_init_does_not_write(name: str, addition: str) -> None:
     situation = SITUATIONS[name]
-    text = page({name: Row.of(situation, play_of(0.1), play_of(0.1))}, GROUPS, {}, {}, MACHINE)
+    text = page_of({name: Row.of(situation, play_of(0.1), play_of(0.1))})
     assert f"| **{name}**: {situation.sentence}{addition} | 0 |" in text
 
 

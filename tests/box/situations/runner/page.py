@@ -6,10 +6,12 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from dataclasses import dataclass, field
+from typing import Any, Final, Self
 
 from tests.box.situations.runner.judge import ALLOWED_DELAY_S
 from tests.box.situations.runner.measured import LIMIT_S
+from tests.box.situations.runner.plays import PlayError, verdict_of
 from tests.box.situations.runner.row import Row
 from tests.box.situations.runner.situation import MIX, Situation
 from tools.paths import ROOT
@@ -25,8 +27,9 @@ INTRODUCTION: Final = f"""\
 
 `make situations` plays each situation below twice, on identical POPs in network namespaces
 ([the box](../README.md)): once without agents, and once with them. Then it writes this
-page. It ends with status 1 if a row is red. The agents have the file that `init` writes, with
-`hand_off`. If a situation needs other settings, its row names them.
+page. It ends with status 1 if a row is red, and a row stays red even if a repetition passes. The
+agents have the file that `init` writes, with `hand_off`. If a situation needs other settings, its
+row names them.
 
 The play without agents is the oracle. Both plays give each connection the same owner, and the
 clients measure what happens to it. Each situation has this mix of clients, and some have more:
@@ -61,11 +64,12 @@ The *new clients*, the *traffic that could fool a guess* and the *UDP servers wi
 clients* run without the mix. A dash means that a row's clients are counted, but not timed.
 
 The waits of each group of clients are compared in order: the longest without agents with the
-longest with agents, the second with the second, and so on. Waits on the slow link and for the slow
-proxy are not compared. Nor is the survival of a client on the slow link whose host is away for
-`silence_s` or longer: chance decides whether it sends meanwhile. If a client's own path loses a
-segment, and its retransmission ends the wait, the time between the two is not compared.
-[`make chaos`](../../README.md#random-failures) applies the same rules to random failures.
+longest with agents, the second with the second, and so on. A client that hangs is also compared
+with itself, unless a host has failed and the client had nothing to send. Waits on the slow link and
+for the slow proxy are not compared. Nor is the survival of a client on the slow link whose host is
+away for `silence_s` or longer, or of a connection that a stopping proxy closes: chance decides
+both. If a client's own path loses a segment, and its retransmission ends the wait, the time between
+the two is not compared.
 
 A row is also red if packets circle: if the hosts forward, flood or hand off more than three times
 as many packets as the clients sent. And it is red if an agent logs a problem that none of the
@@ -74,47 +78,84 @@ situation's events explains.
 COMBINATIONS: Final = "\n## Combinations\n"  # `make combinations` writes the rest of the page.
 RED: Final = "**red**"
 ROW: Final = re.compile(r"\| \*\*(.+?)\*\*: ")
+ITEM: Final = re.compile(r"^\* \*(.+?)\*: (.*)", re.MULTILINE)
+HARMED: Final = re.compile(
+    r"(?:^|; |RED: )(\d+) [^;\n]+ survived only without agents", re.MULTILINE
+)
+NO_RESULT: Final = "Without a result"
 HEAD: Final = """\
 | situation | without: broken | served | notified | with: broken | served | notified | |
 |---|--:|--:|--:|--:|--:|--:|---|"""
 
 
+@dataclass(slots=True)
+class Table:
+    """The results on the page, by situation name. The first play of a situation counts.
+
+    A repetition cannot undo a red row or a play without a result, and only adds its verdict to the
+    reason. Only a run of all situations, which starts with an empty table, replaces them.
+
+    Attributes:
+        lines: The rows, as Markdown.
+        red: The reasons for the red rows.
+        failures: The reasons why situations could not be played.
+    """
+
+    lines: dict[str, str] = field(default_factory=dict)
+    red: dict[str, str] = field(default_factory=dict)
+    failures: dict[str, str] = field(default_factory=dict)
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        lines = {found[1]: line for line in text.splitlines() if (found := ROW.match(line))}
+
+        def reasons(title: str) -> dict[str, str]:
+            section = text.partition(f"\n## {title}\n")[2].partition("\n## ")[0]
+            return dict(ITEM.findall(section))
+
+        return cls(lines, reasons("Red"), reasons(NO_RESULT))
+
+    def add(self, situation: Situation, result: Row | PlayError) -> None:
+        name = situation.name
+        for reasons in (self.red, self.failures):
+            if name in reasons:
+                reasons[name] += f". Played again: {verdict_of(result)}"
+                return
+        if isinstance(result, PlayError):
+            self.failures[name] = str(result)
+            return
+        self.lines[name] = _line(result, situation)
+        if result.is_red:
+            self.red[name] = "; ".join(result.reasons)
+
+    def has(self, name: str) -> bool:
+        return name in self.lines or name in self.failures
+
+
 def page(
-    rows: Mapping[str, Row],
+    table: Table,
     groups: Mapping[str, Sequence[Situation]],
-    failures: Mapping[str, str],
     not_played: Mapping[str, str],
     machine: Mapping[str, Any],
-    earlier: Mapping[str, str] | None = None,
-    earlier_red: Mapping[str, str] | None = None,
 ) -> str:
     """Returns the text of the whole page.
 
     Args:
-        rows: Maps a situation's name to its result.
         groups: Maps the title of each table to its situations.
-        failures: Maps a situation's name to the reason why it had no result in this run.
         not_played: Maps each situation that a box cannot reproduce to the reason.
         machine: The result of `bench.harness.machine.describe`.
-        earlier: The previous page's rows from `lines_of`, for situations not played in this run.
-        earlier_red: The previous page's reasons from `red_of`.
     """
-    lines = dict(earlier or {}) | {
-        situation.name: _line(rows[situation.name], situation)
-        for group in groups.values()
-        for situation in group
-        if situation.name in rows
-    }
-    harmed = sum(row.harmed for row in rows.values())
-    red = {name: why for name, why in (earlier_red or {}).items() if name in (earlier or ())}
-    red |= {name: "; ".join(row.reasons) for name, row in rows.items() if row.is_red}
+    harmed = sum(map(int, HARMED.findall("\n".join(table.red.values()))))
+    missing = [each.name for group in groups.values() for each in group if not table.has(each.name)]
     return "\n".join([
         INTRODUCTION,
-        f"{len(lines)} situations, {len(red)} red. Connections that only agents broke: {harmed}.",
+        f"{len(table.lines)} situations, {len(table.red)} red. "
+        f"Connections that only agents broke: {harmed}.",
         _machine_line(machine),
-        *_reasons("Red", red),
-        *(line for title, group in groups.items() for line in _table(title, group, lines)),
-        *_reasons("Without a result in this run", failures),
+        *_reasons("Red", table.red),
+        *(line for title, group in groups.items() for line in _table(title, group, table.lines)),
+        *_reasons(NO_RESULT, table.failures),
+        *_reasons("Missing", dict.fromkeys(missing, "not played yet")),
         *_reasons("Not tested", not_played),
         "",
     ])  # fmt: skip
@@ -125,20 +166,6 @@ def _machine_line(machine: Mapping[str, Any]) -> str:
     size = f"{machine['cores']} processors, {machine['memory_gib']:g} GiB"
     version = f"version {machine['release']} (source {machine['source']})"
     return f"Last played with {version}, on {machine['cpu']}, {size}, Linux {kernel}."
-
-
-def lines_of(text: str) -> dict[str, str]:
-    """Returns a page's rows by situation name."""
-    return {found[1]: line for line in text.splitlines() if (found := ROW.match(line))}
-
-
-def red_of(text: str) -> dict[str, str]:
-    """Returns the reasons for a page's red rows, by situation name."""
-    return {
-        name: text.partition(f"\n* {name}: ")[2].partition("\n")[0]
-        for name, line in lines_of(text).items()
-        if RED in line
-    }
 
 
 def _table(title: str, group: Sequence[Situation], lines: Mapping[str, str]) -> Iterator[str]:
@@ -156,7 +183,7 @@ def _line(row: Row, situation: Situation) -> str:
         else ""
     )
     cells = [*row.without.cells(), *row.with_agents.cells(), mark]
-    return f"| **{row.name}**: {description(situation)} | " + " | ".join(cells) + " |"
+    return f"| **{situation.name}**: {description(situation)} | " + " | ".join(cells) + " |"
 
 
 def description(situation: Situation) -> str:
@@ -189,4 +216,4 @@ def _settings(situation: Situation) -> Iterator[str]:
 def _reasons(title: str, reasons: Mapping[str, str]) -> Iterator[str]:
     if reasons:
         yield f"\n## {title}\n"
-        yield from (f"* {name}: {reason}" for name, reason in reasons.items())
+        yield from (f"* *{name}*: {reason}" for name, reason in reasons.items())

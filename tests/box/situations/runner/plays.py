@@ -6,9 +6,10 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor, as_completed
 from contextlib import suppress
+from itertools import groupby
 from subprocess import PIPE, Popen, TimeoutExpired
 from threading import Event
 from typing import Final
@@ -28,6 +29,14 @@ class PlayError(Exception):
 
 
 Result = tuple[str, Row | PlayError]
+
+
+def is_red(result: Row | PlayError) -> bool:
+    return isinstance(result, PlayError) or result.is_red
+
+
+def verdict_of(result: Row | PlayError) -> str:
+    return result.verdict if isinstance(result, Row) else f"could not be played {result}"
 
 
 def play(module: str, name: str, how: str, timeout_s: float, stop: Event) -> Play:
@@ -52,8 +61,17 @@ def play(module: str, name: str, how: str, timeout_s: float, stop: Event) -> Pla
     return Play.from_json(json.loads(output))
 
 
+def longest_first(chosen: Iterable[Situation]) -> list[Situation]:
+    """Returns the situations in the order in which all of them end soonest."""
+    return sorted(chosen, key=lambda each: (each.is_busy, -each.timeout_s, -each.scheduled_s))
+
+
 def run(
-    chosen: Sequence[Situation], jobs: int, how: str, module: str = STAGE
+    chosen: Sequence[Situation],
+    jobs: int,
+    how: str,
+    module: str = STAGE,
+    until: float | None = None,
 ) -> Generator[Result, None, None]:
     """Yields each situation's name with its row or its error, as soon as it has finished.
 
@@ -64,21 +82,34 @@ def run(
             as many plays without agents run beside them. CPU-bound plays (`is_busy`) run alone.
         how: The kind of play with agents, as a key of `stage.PLAYS`.
         module: The module that plays a situation by its name.
+        until: A deadline, in seconds since 1970.
+
+    Raises:
+        TimeoutError: The deadline has passed, and the plays were terminated.
     """
-    light = [situation for situation in chosen if not situation.is_busy]
-    light.sort(key=lambda situation: (situation.timeout_s, situation.scheduled_s), reverse=True)
-    with ThreadPoolExecutor(jobs) as baselines, ThreadPoolExecutor(jobs) as others:
-        yield from compare(module, light, how, baselines, others)
-    with ThreadPoolExecutor(1) as alone:
-        yield from compare(
-            module, [situation for situation in chosen if situation.is_busy], how, alone, alone
-        )
+    for is_busy, group in groupby(chosen, lambda situation: situation.is_busy):
+        with (
+            ThreadPoolExecutor(1 if is_busy else jobs) as baselines,
+            ThreadPoolExecutor(jobs) as others,
+        ):
+            yield from compare(
+                module, group, how, baselines, baselines if is_busy else others, until
+            )
 
 
 def compare(
-    module: str, chosen: Sequence[Situation], how: str, baselines: Executor, others: Executor
+    module: str,
+    chosen: Iterable[Situation],
+    how: str,
+    baselines: Executor,
+    others: Executor,
+    until: float | None,
 ) -> Iterator[Result]:
     """Plays situations without agents in `baselines`, and with agents in `others`."""
+
+    def left_s() -> float | None:
+        return None if until is None else until - time.time()
+
     without: dict[str, Future[Play]] = {}
     with_agents: dict[Future[Play], Situation] = {}
     stop = Event()
@@ -90,10 +121,10 @@ def compare(
                 )
             job = others.submit(play, module, situation.name, how, situation.timeout_s, stop)
             with_agents[job] = situation
-        for job in as_completed(with_agents):
+        for job in as_completed(with_agents, left_s()):
             situation = with_agents.pop(job)
             try:
-                baseline = without[situation.baseline or situation.name].result()
+                baseline = without[situation.baseline or situation.name].result(left_s())
                 yield situation.name, Row.of(situation, baseline, job.result())
             except PlayError as error:
                 yield situation.name, error
