@@ -20,6 +20,7 @@ from typing import Final
 from pyxdp_gossip.linux.bpf import libbpf
 from pyxdp_gossip.units import NS_PER_S
 from tests import bpf_builds
+from tests.pool import lending
 
 START_NS: Final = 86_400 * NS_PER_S
 SYS_BPF: Final = {"x86_64": 321, "aarch64": 280}
@@ -91,8 +92,9 @@ class FrozenClock:
             for path in libbpf.OBJECT_DIR.glob("*.bpf.o"):
                 copy = copies[path.name.removesuffix(".bpf.o")] = Path(folder, path.name)
                 copy.write_bytes(_with_clock(path.read_bytes(), self._map.fd))
-            with bpf_builds.substituted(copies):
+            with lending.with_clock(self._map, libbpf.OBJECT_DIR), bpf_builds.substituted(copies):
                 yield
+        self.set(self.now_ns)  # The map may now be that of a lent copy.
 
     def close(self) -> None:
         os.close(self._map.fd)

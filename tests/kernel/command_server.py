@@ -18,6 +18,7 @@ import click
 
 from pyxdp_gossip.cli import cli
 from pyxdp_gossip.popbox.namespaces import enter
+from tests.pool import lending
 
 OFTEN_STARTED: Final = ("run", "doctor", "status", "keygen", "detach", "explain")
 # The maximum size of a request to this server. Most of a request is the command's environment.
@@ -66,6 +67,7 @@ def prepare(
 if __name__ == "__main__":
     for name in OFTEN_STARTED:
         cli.get_command(click.Context(cli), name)
+    lending.install()
     assert threading.active_count() == 1, "a thread would be missing in the forked processes"
     gc.freeze()  # Keeps the garbage collector from writing to pages that forked processes share.
     serve(socket.socket(fileno=int(sys.argv[1])))
