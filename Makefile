@@ -30,7 +30,8 @@ NATIVE_SOURCES := $(wildcard csrc/*/*.c csrc/*/*.h csrc/bpf/lib/*.h) \
 	test-first-day quick-setup test-setup test-zerocopy guest udp-servers released sim lint \
 	stubs pictures docs bench bench-setup report scaling situations combinations chaos wheel \
 	deb image test-systems test-servers test-cluster cluster-programs manifest fuzz release \
-	clean bench-nic first-day-package first-day-disk full-variants test-linux61 release-notes
+	clean bench-nic first-day-package first-day-disk full-variants test-linux61 release-notes \
+	test-rotation
 
 ## List the targets.
 help:
@@ -118,22 +119,28 @@ quick-setup: setup bpftool
 test-setup: quick-setup
 	@$(REQUIRE) $(DEBIAN_SLOW)
 
-## Run lint and the tests for each commit (5 to 11 minutes).
+## Run lint and the tests for each commit.
 test: quick-setup lint
 	@$(REGRESSION) -m "not slow and not full" tests
 
-# The folders whose slow tests run. The guests and the package are tested in any case.
-SLOW := tests
+# No slow test starts after this time, in seconds since 1970. The guests and the package come first,
+# because they are tested in any case.
+UNTIL :=
 # The builds and downloads run in parallel, because each uses one processor at most.
-## Run the rest of CI: long tests, upgrades, HTTP/3 servers, guests and the package (an hour).
+## Run the guests, the package and the long tests: upgrades, HTTP/3 servers, whole POPs.
 test-slow: test-setup
 	@$(MAKE) --no-print-directory -j 3 ZEROCOPY=$(ZEROCOPY) \
 		$$($(CAN_BOOT_SERVERS) && echo first-day-package first-day-disk) released \
 		$$($(NEEDS) debian 2> /dev/null && echo guest udp-servers)
-	@$(REGRESSION) -m "slow and not full" --ignore=tests/vm $(SLOW)
 	@$(GUESTS) -m "slow and not full"
 	@if $(CAN_BOOT_SERVERS); then $(FIRST_DAY); else \
 		echo "The emulated servers did not run, for the same reason."; fi
+	@$(REGRESSION) -m "slow and not full" --ignore=tests/vm $(UNTIL:%=--until=%) tests
+
+## Play the situations and combinations in rotation: UNTIL=$(date -d '20 minutes' +%s).
+test-rotation: test-setup released udp-servers
+	@$(NEEDS) namespaces debian history
+	@$(RUN) -m tests.box.rotation $(UNTIL:%=--until=%)
 
 ## Run lint and every test except `test-systems` (hours).
 test-full: test-setup lint guest

@@ -11,7 +11,7 @@ permissions:
 env:
   STRICT: "1"
 
-# These two jobs run what `.ci/run` runs on a fast machine.
+# These two jobs run what `.ci/run` runs, except the situations and combinations.
 jobs:
   # This is a newcomer's machine: Ubuntu, sudo, and a clone without history.
   test:
