@@ -121,7 +121,7 @@ test-setup: quick-setup
 
 ## Run lint and the tests for each commit.
 test: quick-setup lint
-	@$(REGRESSION) -m "not slow and not full" tests
+	@$(REGRESSION) -m "(not slow or promise) and not full" tests
 
 # No slow test starts after this time, in seconds since 1970. The guests and the package come first,
 # because they are tested in any case.

@@ -38,6 +38,7 @@ def wait_for_the_end(box: LabBox) -> None:
     )
 
 
+@pytest.mark.promise(2)
 @pytest.mark.parametrize(
     "seed", [1, *(pytest.param(seed, marks=pytest.mark.full) for seed in (0, *range(2, 10)))]
 )

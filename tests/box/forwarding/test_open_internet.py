@@ -159,6 +159,7 @@ def test_connections_behind_nat_survive_a_conntrack_flush(
     assert [connection.ask() for connection in connections] == [1] * CLIENTS
 
 
+@pytest.mark.promise(4)
 @pytest.mark.linux61
 def test_port_reused_behind_nat_survives_the_return_of_its_first_host(
     make_box: MakeBox, stack: ExitStack

@@ -92,6 +92,7 @@ def assert_reset_when_killed(box: Box, connection: Connection, owner: int) -> No
         connection.socket.recv(1)
 
 
+@pytest.mark.promise(3)
 @ipv6_first
 def test_forwarded_client_that_only_receives_is_reset_when_its_owner_dies(
     keep_pop: KeepPop, family: int

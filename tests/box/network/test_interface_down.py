@@ -32,6 +32,7 @@ def set_link(box: Box, state: str) -> None:
     box.run_in(box.host_namespace(VICTIM), ["ip", "-batch", "-"], text)
 
 
+@pytest.mark.promise(1)
 def test_link_flap_breaks_no_connection(keep_pop: KeepPop) -> None:
     pop = keep_pop(settings=SETTINGS)
     box = pop.box

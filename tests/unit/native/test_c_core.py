@@ -21,10 +21,12 @@ def readers_beside_the_writer(flags: tuple[str, ...], *arguments: str) -> str:
     return c_programs.run(program, *arguments)
 
 
+@pytest.mark.slow
 def test_concurrent_readers_miss_nothing_and_see_no_wrong_owner() -> None:
     assert readers_beside_the_writer(c_programs.RACING) == "ok\n"
 
 
+@pytest.mark.slow
 def test_concurrent_readers_survive_torn_reads_and_displacements() -> None:
     # This fails every time without the check in the meta word, or without the second lookup after a
     # cuckoo displacement. The sanitizer build is too slow to hit either race.

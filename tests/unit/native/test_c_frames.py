@@ -31,7 +31,13 @@ PROGRAMS = {
 
 
 @pytest.mark.parametrize("compiler", ["gcc", pytest.param("clang", marks=pytest.mark.full)])
-@pytest.mark.parametrize("name", PROGRAMS)
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=[pytest.mark.slow] * bool(sources))  # Those take long to compile.
+        for name, sources in PROGRAMS.items()
+    ],
+)
 def test_c_test_passes_under_asan_and_ubsan(name: str, compiler: str) -> None:
     program = c_programs.build(name, compiler, PROGRAMS[name])
     assert c_programs.run(program) == "ok\n"

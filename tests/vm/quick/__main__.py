@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Runs tests on Debian 12's kernel, in a guest that sees this machine's files.
 
-They are those of `make test`, and the slow ones that are marked `linux61`.
+They are the short ones, and the slow ones that are marked `linux61`.
 Further arguments, such as folders, select the tests as they do for pytest.
 """
 
