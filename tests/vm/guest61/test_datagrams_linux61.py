@@ -71,6 +71,8 @@ def next_payload(capture: socket.socket, family: int) -> bytes:
     udp = b""
     while len(udp) < max(8, int.from_bytes(udp[4:6])):
         outer = capture.recv(1 << 16)
+        if outer[9] == socket.IPPROTO_IGMP:  # The host repeats its report for the flood group.
+            continue
         assert len(outer) <= SMALL_MTU
         inner = outer[GUE_IPV4.overhead :]
         udp += inner[20 if family == 4 else 40 if inner[6] == socket.IPPROTO_UDP else 48 :]
