@@ -87,6 +87,7 @@ def test_wait_is_excused_while_the_clients_packets_go_to_a_failed_host(wait_s, p
         pytest.param(LIMIT_S, OWNER, outage("power fails", 100, 104), False, id="owner died"),
         pytest.param(LIMIT_S, OTHER, outage("power fails", 100, 104), True, id="it was forwarded"),
         pytest.param(LIMIT_S, OWNER, outage("power fails", 100, 104, OTHER), True, id="other host"),
+        pytest.param(LIMIT_S, OTHER, outage("power fails", 100, 104, OTHER), True, id="next hop"),
         pytest.param(LIMIT_S, OWNER, outage("gossip filtered", 100, 104), True, id="other fault"),
         pytest.param(LIMIT_S, OWNER, outage("link fails", 100, 101), True, id="owner returned"),
         pytest.param(9, OWNER, outage("link fails", 100, 104), False, id="owner backed off"),
