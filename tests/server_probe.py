@@ -16,12 +16,10 @@ class ServerProbe:
     def __init__(self, services, kind=Servers):
         self.behind_nat, self.resets = set(), Counter()
         self.slots = {service: slot for slot, service in enumerate(services)}
-        resets = self.resets.__getitem__  # Earlier releases read `kernel_resets`.
-        maps = SimpleNamespace(outcomes=SimpleNamespace(refused_at=resets, kernel_resets=resets))
+        maps = SimpleNamespace(outcomes=SimpleNamespace(refused_at=self.resets.__getitem__))
         plane = SimpleNamespace(settings=SimpleNamespace(services=self.slots), maps=maps)
         errors = SimpleNamespace(catch=suppress)
         context = SimpleNamespace(dataplane=plane, slots=self.slots, errors=errors)
-        context.plane = plane  # Earlier releases use this name.
         self.servers = kind(context, 0, self.behind_nat)
         self._clock = count(step=3600 * NS_PER_S)
         self._polled, self._found = None, []

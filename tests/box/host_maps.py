@@ -53,7 +53,7 @@ def program_id(box: Box, host: int, pin: str = "xdp") -> int:
 
 
 def forwarding_program(box: Box, host: int) -> int:
-    """Returns the id of a host's real XDP program, which a released agent attaches directly."""
+    """Returns the id of a host's real XDP program, which an entry program may call."""
     pins = pins_of(host)
     return called_program(pins) if array_pins(pins) else program_id(box, host)
 

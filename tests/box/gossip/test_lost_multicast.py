@@ -150,18 +150,13 @@ def test_retired_member_delays_nothing_and_is_no_problem(make_box: MakeBox) -> N
     assert retired not in box.command(1, "doctor").stdout
 
 
-def test_released_agent_stays_silent_and_keeps_its_connections(make_box: MakeBox) -> None:
+def test_released_agent_changes_to_unicast_with_the_others(make_box: MakeBox) -> None:
     box = make_box(hosts=3)
     with released_agents():
         box.start_agents([3], forms=False)
     box.start_agents([1, 2])
     with multicast_dropped(box), Crowd(box, connections=60, seed=2) as crowd:
         crowd.wait_ready()
-        wait_copies(box, [1, 2], [1, 2])
-        wait_for(lambda: box.agent_stats(3)["gossip"]["unknown_type"] > 10, "the greetings")
-        silent = {"1": "silent", "2": "silent"}
-        wait_for(lambda: box.agent_stats(3)["members"] == silent, "the others are silent")
-        logged = len(box.agent(3).log.read_text())
+        wait_copies(box, [1, 2, 3], [1, 2, 3])
         change_hops(box, 3, 1, crowd)
         assert_nothing_broke(crowd.finish())
-        assert "state='alive'" not in box.agent(3).log.read_text()[logged:]
