@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Defines marks that run a test for both IPv4 and IPv6.
 
-`make test` runs only the address family in the mark's name.
+CI runs only the address family in the mark's name.
 """
 
 from __future__ import annotations

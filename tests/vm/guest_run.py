@@ -21,6 +21,8 @@ TEST_S: Final = 900
 SILENCE_S: Final = TEST_S + 60
 ARGUMENTS: Final = (
     "-m", "pytest", "-p", "no:cacheprovider", "-q", "--tb=short", "-o", f"timeout={TEST_S}",
+    # The library warns of the limits of the emulated drivers, which many of these tests reach.
+    "-o", "filterwarnings=error::pytest.PytestUnhandledThreadExceptionWarning",
 )  # fmt: skip
 
 

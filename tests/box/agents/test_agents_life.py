@@ -231,9 +231,10 @@ def program_exists(identifier: int) -> bool:
     return True
 
 
-def test_stopped_agent_leaves_nothing_behind(keep_pop: KeepPop) -> None:
-    pop = keep_pop()
-    box = pop.box
+@pytest.mark.unpooled
+def test_stopped_agent_leaves_nothing_behind(make_box: MakeBox) -> None:
+    box = make_box(hosts=3)  # A shared POP may have borrowed its programs.
+    box.start_agents()
     programs = [program_id(box, 1), forwarding_program(box, 1), program_id(box, 1, "sockops")]
     assert set(attached(box, 1).values()) == {True}
     assert box.stop_agent(1) == 0
@@ -241,7 +242,7 @@ def test_stopped_agent_leaves_nothing_behind(keep_pop: KeepPop) -> None:
     wait_for(lambda: not any(map(program_exists, programs)), "the programs are freed")
     wait_state(box, 2, 1, "left")
     assert set(attached(box, 2).values()) == {True}
-    pop.start_agent(1)
+    box.start_agent(1)
     wait_state(box, 2, 1, "alive")
     assert set(attached(box, 1).values()) == {True}
 

@@ -28,7 +28,9 @@ NAME: Final = "linux61"
 # Idle time is not skipped, because the clock would then jump during each read from this machine.
 # This old processor spares QEMU the emulation of AVX and of five levels of page tables.
 HARDWARE: Final = ("-m", "6G", "-smp", "1", "-icount", "shift=0", "-cpu", "Westmere,+rdrand")
-PYTEST: Final = "-m pytest -p tests.vm.quick.reporter -v --tb=short --color=no"
+PYTEST: Final = (
+    "-m pytest -p tests.vm.quick.reporter -p no:tests.pool.plugin -v --tb=short --color=no"
+)
 SELECTION: Final = "(linux61 or not slow) and not full"
 LIMIT_S: Final = 48 * 3600
 
