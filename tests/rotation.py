@@ -17,7 +17,8 @@ Item = TypeVar("Item")
 SUBMISSION_S: Final = 4 * 3600
 # A folder's tests are in the test folders of the same name, and in these.
 TESTED_IN: Final = {
-    "csrc": ("native", "xdp", "loop", "forwarding"),
+    "csrc": ("native", "xdp", "loop", "forwarding", "hand_off", "packets"),
+    "agent": ("agents",),
     "_native": ("native",),
     "dataplane": ("attach", "xdp"),
     "announce": ("maintenance",),

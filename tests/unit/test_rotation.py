@@ -49,7 +49,7 @@ def test_each_file_comes_first_for_some_commit():
     [
         ("tests/box/situations/runner/judge.py", 2),
         ("pyxdp_gossip/agent/hand_off/takers.py", 1),
-        ("csrc/bpf/lib/tunnel.h", 3),
+        ("pyxdp_gossip/dataplane/maps/pins.py", 3),
         ("tests/box/lab.py", 0),
         ("README.md", 0),
     ],

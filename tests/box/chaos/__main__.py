@@ -94,8 +94,12 @@ def clients_log(stage: Stage) -> Path:
 
 
 def excuse_all_resets(played: Play) -> Play:
-    """Marks every reset as allowed, because `verdict` checks the resets against the outages."""
-    return replace(played, gone=dict.fromkeys(range(1, HOSTS + 1), 0.0))
+    """Marks every reset as allowed, because `verdict` checks the resets against the outages.
+
+    That excuses no FIN, because no proxy is shut down here.
+    """
+    outcomes = [replace(outcome, was_closed=False) for outcome in played.outcomes]
+    return replace(played, outcomes=outcomes, gone=dict.fromkeys(range(1, HOSTS + 1), 0.0))
 
 
 def run_in_subprocess(seed: int, options: list[str], timeout_s: float) -> int:

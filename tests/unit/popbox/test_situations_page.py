@@ -122,7 +122,10 @@ def test_repetition_can_turn_a_row_red_but_hides_no_result() -> None:
     text = page_of(dict.fromkeys(names, passed), text)
     assert "2 situations, 1 red. Connections that only agents broke: 1." in text
     assert f"* *{failed}*: the agent has crashed. Played again: good\n" in text
-    assert "2 red. Connections that only agents broke: 2." in page_of({good: harmed}, text)
+    slower = Row.of(SITUATIONS[good], play_of(0.2), play_of(3.0))
+    assert page_of({good: slower}, text) == text
+    text = page_of(dict.fromkeys(names, harmed), text)
+    assert "3 red. Connections that only agents broke: 3." in text
 
 
 @pytest.mark.parametrize(

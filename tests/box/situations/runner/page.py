@@ -79,9 +79,8 @@ COMBINATIONS: Final = "\n## Combinations\n"  # `make combinations` writes the re
 RED: Final = "**red**"
 ROW: Final = re.compile(r"\| \*\*(.+?)\*\*: ")
 ITEM: Final = re.compile(r"^\* \*(.+?)\*: (.*)", re.MULTILINE)
-HARMED: Final = re.compile(
-    r"(?:^|; |RED: )(\d+) [^;\n]+ survived only without agents", re.MULTILINE
-)
+HARMED: Final = re.compile(r"(\d+) [^;]+ survived only without agents")
+AGAIN: Final = ". Played again: "
 NO_RESULT: Final = "Without a result"
 HEAD: Final = """\
 | situation | without: broken | served | notified | with: broken | served | notified | |
@@ -92,8 +91,8 @@ HEAD: Final = """\
 class Table:
     """The results on the page, by situation name. The first play of a situation counts.
 
-    A repetition cannot undo a red row or a play without a result, and only adds its verdict to the
-    reason. Only a run of all situations, which starts with an empty table, replaces them.
+    A repetition can turn a row red. Otherwise it only adds its verdict to the reason of a red row
+    or of a play without a result. Only a run of all situations starts with an empty table.
 
     Attributes:
         lines: The rows, as Markdown.
@@ -117,16 +116,16 @@ class Table:
 
     def add(self, situation: Situation, result: Row | PlayError) -> None:
         name = situation.name
-        for reasons in (self.red, self.failures):
-            if name in reasons:
-                reasons[name] += f". Played again: {verdict_of(result)}"
-                return
-        if isinstance(result, PlayError):
+        if name in self.red:
+            self.red[name] += AGAIN + verdict_of(result)
+        elif isinstance(result, Row) and result.is_red:
+            self.lines[name], self.red[name] = _line(result, situation), "; ".join(result.reasons)
+        elif name in self.failures:
+            self.failures[name] += AGAIN + verdict_of(result)
+        elif isinstance(result, PlayError):
             self.failures[name] = str(result)
-            return
-        self.lines[name] = _line(result, situation)
-        if result.is_red:
-            self.red[name] = "; ".join(result.reasons)
+        else:
+            self.lines.setdefault(name, _line(result, situation))
 
     def has(self, name: str) -> bool:
         return name in self.lines or name in self.failures
@@ -145,7 +144,8 @@ def page(
         not_played: Maps each situation that a box cannot reproduce to the reason.
         machine: The result of `bench.harness.machine.describe`.
     """
-    harmed = sum(map(int, HARMED.findall("\n".join(table.red.values()))))
+    first_plays = "; ".join(reason.partition(AGAIN)[0] for reason in table.red.values())
+    harmed = sum(map(int, HARMED.findall(first_plays)))
     missing = [each.name for group in groups.values() for each in group if not table.has(each.name)]
     return "\n".join([
         INTRODUCTION,
