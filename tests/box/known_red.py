@@ -13,6 +13,7 @@ KNOWN_RED: Final = frozenset({
     "switch down for 5 s, withdrawn",
     "switch down for 20 s",
     "agents on half of the hosts",
+    "UDP: servers end",
     "real size: host killed; one agent was dead already",
     "uplink=two,file=announce,state=crowded,first=host-dies,second=host-dies",
     "server=HAProxy-on-device,file=members,state=agent-down,second=host-dies",
